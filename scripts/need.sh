@@ -30,6 +30,10 @@ fi
 echo "need: installing missing Debian packages: ${missing[*]}" >&2
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
+# This package would start a firewall on the host. The tests run it in a network namespace.
+if [[ " ${missing[*]} " == *" firewalld "* && -d /run/systemd/system ]]; then
+	systemctl mask firewalld.service
+fi
 export DEBIAN_FRONTEND=noninteractive
 if ! { apt-get update && apt-get install --yes --no-install-recommends "${missing[@]}"; } >"$log" 2>&1; then
 	cat "$log" >&2

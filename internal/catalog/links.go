@@ -137,6 +137,9 @@ func machineLinks(m *argonv1.Machine) []string {
 		if id := n.GetNetworkId(); id != "" && !slices.Contains(links, toMembers(id)) {
 			links = append(links, toMembers(id))
 		}
+		if record.HasExtraAddresses(n) {
+			links = append(links, toExtraAddresses(n.GetNetworkId()))
+		}
 		for _, address := range n.GetAddresses() {
 			links = append(links, toAddress(n.GetNetworkId(), address))
 		}
@@ -343,6 +346,14 @@ func (st *State) MachinesIn(networkID string) iter.Seq[*argonv1.Machine] {
 func (st *State) RulesFor(networkID string) iter.Seq[*argonv1.FirewallRule] {
 	return st.Firewall.Linked(toNetwork(networkID))
 }
+
+// MachinesWithExtraAddresses yields the machines whose NIC in a network may use addresses besides
+// its assigned ones.
+func (st *State) MachinesWithExtraAddresses(networkID string) iter.Seq[*argonv1.Machine] {
+	return st.Machines.Linked(toExtraAddresses(networkID))
+}
+
+func toExtraAddresses(networkID string) string { return toAddress(networkID, "extra") }
 
 // MachinesWithAddress yields the machine, if any, that has the given address in a network.
 func (st *State) MachinesWithAddress(networkID, address string) iter.Seq[*argonv1.Machine] {

@@ -138,6 +138,11 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"DirectBoot.initrd":                   {`initrd`},
 	"Model.profile":                       {`legacy`},
 	"NetworkInterface.addresses":          {`[10.7.0.9]`, `["FD00:7:0::9", 10.7.0.9]`},
+	"NetworkInterface.allowed_ips":        {`["FD00:7:0::99", 192.168.0.0/24]`},
+	"NetworkInterface.allowed_macs":       {`["00:00:5E:00:01:07"]`},
+	"NetworkInterface.trunk_vlans":        nil, // needs a bridged network; see TestNICOptions
+	"Overlay.mtu":                         {`1300`},
+	"PublishedPort.address":               {`127.0.0.1`, `"0::1"`},
 	"NetworkInterface.mac":                {`"52:54:00:AB:CD:EF"`},
 	"NetworkInterface.network_id":         {`default`, `user`},
 	"NotifierSpec.webhook_url":            {`https://example.com/other`},

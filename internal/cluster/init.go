@@ -143,7 +143,7 @@ func (m *Member) newServer(address, name, zone string, witness bool) *argonv1.Se
 		PeerPort: uint32(m.opts.Ports.Peer), EtcdPort: uint32(m.opts.Ports.Etcd),
 		Zone: zone, Witness: witness, Architecture: host.Architecture(),
 		VoterRole: argonv1.VoterRole_VOTER_ROLE_CLIENT,
-		Capacity:  m.opts.Capacity, Version: m.opts.Version, HostAddresses: m.opts.HostAddresses(),
+		Capacity:  m.opts.Capacity, Version: m.opts.Version, HostAddresses: m.opts.HostAddresses(), HostRoutes: m.opts.HostRoutes(),
 	}
 	record.SetRoles(s, record.AllRoles())
 	return s

@@ -78,6 +78,8 @@ type Options struct {
 	// HostAddresses returns this host's IP addresses with their subnets. If the field is nil, the
 	// addresses are unknown.
 	HostAddresses func() []string
+	// HostRoutes returns the subnets that this host has routes to. The field may be nil.
+	HostRoutes func() []string
 	// Encryption returns this server's network encryption parameters. Nil means that the server
 	// does not support encrypted networks.
 	Encryption func() *argonv1.Encryption
@@ -148,6 +150,9 @@ func Open(opts Options) (*Member, error) {
 	}
 	if opts.Networks == nil {
 		opts.Networks = func(string) bool { return false }
+	}
+	if opts.HostRoutes == nil {
+		opts.HostRoutes = func() []string { return nil }
 	}
 	if opts.HostAddresses == nil {
 		opts.HostAddresses = func() []string { return nil }

@@ -230,7 +230,9 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		PeerTLS: s.member.PeerTLS, Pending: s.member.Pending(), HasConfinedCertificate: s.member.Confined, Log: s.Log,
 	})
 	m.data = s.newDataPort(m, clusterID)
-	s.metrics.Add(served, metrics.Usage{ServerID: id, State: m.view.State, Read: usage.Counters}, metrics.Parts{
+	s.metrics.Add(served, metrics.Usage{ServerID: id, State: m.view.State, Read: usage.Counters}, metrics.Spoofing{
+		ServerID: id, State: m.view.State, Read: m.networks.SpoofedPackets,
+	}, metrics.Parts{
 		ServerID: id, State: m.view.State, Behind: m.view.Behind,
 		Load: m.agent.Load, Events: m.events.Len, Fencing: m.fence.Stats,
 	})
@@ -245,7 +247,7 @@ func (s *server) newPorts(m *memberParts) *network.Ports {
 			changed := m.view.ChangedAmong(catalog.KindMachine)
 			return publish.Publications(m.view.State()), changed
 		},
-		LocalPort: m.guestPorts.Lookup,
+		LocalPort: m.guestPorts.Lookup, Host: publish.Host{},
 		Rate: func(machineID string) uint64 {
 			return m.view.State().Machines.Get(machineID).GetSpec().GetLimits().GetNetworkBytesPerSecond()
 		},
@@ -298,6 +300,7 @@ func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 				HostAddresses: agentnetwork.HostAddresses(s.Log), Inventory: m.devices.Inventory(),
 				BusyPercent: busy, CpuLevel: processor, CpuName: cpuName, Architecture: host.Architecture(),
 			}
+			m.networks.ObserveHost(observed)
 			record.SetCapability(observed, record.CapNetworks, m.networks.Supported())
 			record.SetCapability(observed, record.CapVLANs, m.networks.SupportsVLANs())
 			record.SetCapability(observed, record.CapContainers, s.runner != nil && app.CheckSupported() == nil)
@@ -391,7 +394,7 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
 func (s *server) rpcParts(m *memberParts) *ops.Parts {
 	return &ops.Parts{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
-		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, AddressInUse: vip.InUse, Secrets: m.secrets.Keys(),
+		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, SpoofedPackets: m.networks.SpoofedPackets, AddressInUse: vip.InUse, Secrets: m.secrets.Keys(),
 		Volumes:   backend.Volumes{Agent: m.agent, Mirror: m.mirror, RBD: m.rbd},
 		Consoles:  backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
 		History:   m.history,

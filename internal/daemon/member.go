@@ -129,6 +129,7 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 		m.ports.Run,
 		m.networks.Run,
 		m.networks.RunNICs,
+		m.networks.RunHostFirewall,
 		func(ctx context.Context) error { return s.runFrontend(ctx, m) },
 		func(ctx context.Context) error { return m.networks.RunReleases(ctx, m.store) },
 		func(ctx context.Context) error { return s.keepLastKnown(ctx, m) },

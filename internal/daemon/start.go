@@ -85,6 +85,7 @@ func (o *Options) open(g *prerequisites) (*cluster.Member, error) {
 		Ports:    identity.Ports{API: o.APIPort, Data: o.DataPort, Peer: o.PeerPort, Etcd: o.EtcdPort},
 		Capacity: capacity, Version: o.Version, DiskFull: g.ballast.Full, Log: o.Log,
 		Networks:      func(address string) bool { return agentnetwork.Possible(address) == nil },
+		HostRoutes:    func() []string { return agentnetwork.HostRoutes(o.Log) },
 		HostAddresses: func() []string { return agentnetwork.HostAddresses(o.Log) },
 		Encryption:    func() *argonv1.Encryption { return agentnetwork.Encryption(g.paths.wireguardKey(), o.Log) },
 	})

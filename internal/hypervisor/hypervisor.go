@@ -221,6 +221,8 @@ type Network struct {
 	Drop      func() `json:"-"`
 	Addresses []netip.Prefix
 	Gateways  []netip.Addr
+	// Host is the address at which the guest reaches the published ports of its server.
+	Host netip.Addr
 	// Resolver is the address of the guest's DNS server. That server also resolves the names under
 	// the Domain field. The zero value means that the guest has no DNS server.
 	Resolver netip.Addr

@@ -14,12 +14,12 @@ const (
 )
 
 // awaitBackend is like dialBackend, but retries for up to backendWait if a backend is starting.
-func (l *listener) awaitBackend(ctx context.Context) (_ context.Context, guest net.Conn, end func()) {
+func (l *listener) awaitBackend(ctx context.Context, client net.Addr) (_ context.Context, guest net.Conn, end func()) {
 	// An instance without a health check stops counting as starting just before it listens, so a
 	// connection that has begun to wait keeps waiting.
 	wait, deadline := l.anyStarting(), time.Now().Add(backendWait)
 	for {
-		connCtx, guest, end := l.dialBackend(ctx)
+		connCtx, guest, end := l.dialBackend(ctx, client)
 		if guest != nil {
 			return connCtx, guest, end
 		}

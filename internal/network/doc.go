@@ -1,6 +1,6 @@
 // Package network forwards published ports to machines.
 //
-// Every server listens on its own address for each published port. If the machine runs on the same
+// Every server listens on all its addresses for each published port. If the machine runs on the same
 // server, a connection goes directly to the local port that the hypervisor forwards to the guest.
 // Otherwise the connection goes through a tunnel to the server that runs the machine. The package
 // uses neither the catalog nor the hypervisor: the daemon supplies the published ports, and

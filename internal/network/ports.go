@@ -7,9 +7,11 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -20,6 +22,10 @@ type Publication struct {
 	Target  Target
 	Machine string // the machine's name, for messages
 	Project string // the machine's project, for events
+	// Address restricts the addresses on which the port is opened. See [Binds].
+	Address netip.Addr `json:",omitzero"`
+	// PreserveClientIP makes connections to the guest come from the client's address.
+	PreserveClientIP bool `json:",omitempty"`
 	// ServerID is the server that runs the machine, or empty if it is not running.
 	ServerID string
 	// Placement identifies one run of the machine, and changes when the machine is started again.
@@ -40,9 +46,12 @@ func (p Publication) sameBackend(o Publication) bool {
 
 // Options configures Ports.
 type Options struct {
-	// Address is the address on which this server listens.
+	// Address is this server's address. Ports are also opened on the host's other addresses, unless it
+	// is a loopback address: the servers of a development cluster share one host.
 	Address  string
 	ServerID string
+	// Host may be nil, in which case ports are opened only on Address.
+	Host Host
 	// Published returns the current publications, and a channel that is closed when they may have
 	// changed.
 	Published func() ([]Publication, <-chan struct{})
@@ -72,6 +81,10 @@ type Ports struct {
 	accepted  chan struct{} // one token for each accepted connection
 	tunnelled chan struct{}
 	rates     rates
+	// addresses holds the host's addresses. Only Run uses it.
+	addresses []netip.Addr
+	// transparent holds the targets of the publications that preserve client addresses.
+	transparent atomic.Pointer[map[Target]bool]
 
 	mu        sync.Mutex
 	listeners map[portKey]*listener
@@ -81,6 +94,8 @@ type Ports struct {
 type portKey struct {
 	port uint16
 	udp  bool
+	// address is the address to listen on. The zero value means Options.Address.
+	address netip.Addr
 }
 
 // NewPorts returns a Ports. MaxConns defaults to 4096 and RetryAfter to 2 seconds.
@@ -91,8 +106,11 @@ func NewPorts(o Options) *Ports {
 	if o.RetryAfter == 0 {
 		o.RetryAfter = 2 * time.Second
 	}
+	if o.Host == nil {
+		o.Host = plainHost{}
+	}
 	if o.Listen == nil {
-		o.Listen = new(net.ListenConfig).Listen
+		o.Listen = o.Host.ListenConfig().Listen
 	}
 	return &Ports{
 		o:         o,
@@ -107,6 +125,12 @@ func NewPorts(o Options) *Ports {
 // connections.
 func (p *Ports) Run(ctx context.Context) error {
 	defer p.reconcile(ctx, nil)
+	addressesChanged, stop, err := p.o.Host.WatchAddresses()
+	if err != nil {
+		return err
+	}
+	defer stop()
+	p.readAddresses()
 	for {
 		published, changed := p.o.Published()
 		var retry <-chan time.Time
@@ -115,6 +139,8 @@ func (p *Ports) Run(ctx context.Context) error {
 		}
 		select {
 		case <-changed:
+		case <-addressesChanged:
+			p.readAddresses()
 		case <-retry:
 		case <-ctx.Done():
 			return nil
@@ -126,9 +152,12 @@ func (p *Ports) Run(ctx context.Context) error {
 func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
 	want := map[portKey][]Publication{}
 	for _, pub := range published {
-		at := portKey{pub.Port, pub.Target.UDP}
-		want[at] = append(want[at], pub)
+		for _, pub.Address = range listenAddresses(pub.Address, p.o.Address, p.addresses) {
+			at := portKey{pub.Port, pub.Target.UDP, pub.Address}
+			want[at] = append(want[at], pub)
+		}
 	}
+	p.setTransparent(published)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for port, l := range p.listeners {
@@ -216,6 +245,9 @@ func (l *listener) open(ctx context.Context) bool {
 	}
 	o := &l.ports.o
 	address := net.JoinHostPort(o.Address, strconv.Itoa(int(l.pub.Port)))
+	if l.pub.Address.IsValid() {
+		address = netip.AddrPortFrom(l.pub.Address, l.pub.Port).String()
+	}
 	socket, serve, err := l.listen(ctx, address)
 	if err != nil {
 		if !l.reportedBusy && ctx.Err() == nil {
@@ -234,7 +266,7 @@ func (l *listener) open(ctx context.Context) bool {
 
 func (l *listener) listen(ctx context.Context, address string) (io.Closer, func(context.Context), error) {
 	if l.pub.Target.UDP {
-		conn, err := new(net.ListenConfig).ListenPacket(ctx, "udp", address)
+		conn, err := l.ports.o.Host.ListenConfig().ListenPacket(ctx, "udp", address)
 		return conn, func(ctx context.Context) { l.servePackets(ctx, conn) }, err
 	}
 	ln, err := l.ports.o.Listen(ctx, "tcp", address)
@@ -290,7 +322,7 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 
 // forward serves one accepted connection until it ends or the machine moves.
 func (l *listener) forward(ctx context.Context, conn net.Conn) {
-	ctx, guest, end := l.awaitBackend(ctx)
+	ctx, guest, end := l.awaitBackend(ctx, conn.RemoteAddr())
 	if guest == nil {
 		reset(conn)
 		return
@@ -303,10 +335,10 @@ func (l *listener) forward(ctx context.Context, conn net.Conn) {
 // dialBackend connects to one of the port's backends. The returned connection is nil if no backend
 // is reachable. The returned context is canceled when the chosen backend is removed. The caller
 // must call the returned function when the connection ends.
-func (l *listener) dialBackend(ctx context.Context) (_ context.Context, guest net.Conn, end func()) {
+func (l *listener) dialBackend(ctx context.Context, client net.Addr) (_ context.Context, guest net.Conn, end func()) {
 	for _, pub := range l.candidates() {
 		connCtx, end := l.track(ctx, pub)
-		guest, err := l.ports.dial(connCtx, pub)
+		guest, err := l.ports.dial(connCtx, pub, client)
 		if err == nil {
 			return connCtx, guest, end
 		}
@@ -339,20 +371,20 @@ func (l *listener) track(ctx context.Context, to Publication) (_ context.Context
 }
 
 // dial connects to the guest, locally or through a tunnel.
-func (p *Ports) dial(ctx context.Context, pub Publication) (net.Conn, error) {
+func (p *Ports) dial(ctx context.Context, pub Publication, client net.Addr) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, headerTimeout)
 	defer cancel()
 	switch pub.ServerID {
 	case "":
 		return nil, fmt.Errorf("machine %s is not running", pub.Machine)
 	case p.o.ServerID:
-		return p.dialLocal(ctx, pub.Target)
+		return p.dialLocal(ctx, pub.request(client))
 	}
 	conn, err := p.o.Dial(ctx, pub.ServerID)
 	if err != nil {
 		return nil, err
 	}
-	if err := openTunnel(ctx, conn, pub.Target); err != nil {
+	if err := openTunnel(ctx, conn, pub.request(client)); err != nil {
 		_ = conn.Close()
 		return nil, err
 	}
@@ -362,13 +394,12 @@ func (p *Ports) dial(ctx context.Context, pub Publication) (net.Conn, error) {
 	return conn, nil
 }
 
-func (p *Ports) dialLocal(ctx context.Context, t Target) (net.Conn, error) {
-	address, ok := p.o.LocalPort(t)
+func (p *Ports) dialLocal(ctx context.Context, t request) (net.Conn, error) {
+	address, ok := p.o.LocalPort(t.Target)
 	if !ok {
 		return nil, fmt.Errorf("machine %s: port %d is not forwarded on this server", t.MachineID, t.GuestPort)
 	}
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, t.network(), address)
+	conn, err := p.dialer(t, address).DialContext(ctx, t.network(), address)
 	if err != nil {
 		return nil, err
 	}
@@ -396,7 +427,7 @@ func (p *Ports) ServeTunnel(ctx context.Context, conn net.Conn) {
 
 // acceptTunnel reads a tunnel's header and connects to the guest. On success, it has acquired a
 // slot in the p.tunnelled semaphore, which the caller must release.
-func (p *Ports) acceptTunnel(ctx context.Context, conn net.Conn) (guest net.Conn, target Target, err error) {
+func (p *Ports) acceptTunnel(ctx context.Context, conn net.Conn) (guest net.Conn, target request, err error) {
 	answer := func(b byte) error {
 		_, err := conn.Write([]byte{b})
 		return err
@@ -406,7 +437,7 @@ func (p *Ports) acceptTunnel(ctx context.Context, conn net.Conn) (guest net.Conn
 	if err := conn.SetDeadline(time.Now().Add(headerTimeout)); err != nil {
 		return nil, target, err
 	}
-	if target, err = readHeader(conn); err != nil {
+	if target, err = readRequest(conn); err != nil {
 		return nil, target, err
 	}
 	select {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -363,15 +364,16 @@ func FuzzHeader(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Add(good)
+	f.Add(slices.Concat([]byte{clientPrefix}, net.ParseIP("192.0.2.1"), good))
 	f.Add([]byte{64, 1, 2})
 	f.Add([]byte{udpFlag | 1, 'M', 0, 53})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := bytes.NewReader(b)
-		target, err := readHeader(r)
+		target, err := readRequest(r)
 		if err != nil {
 			return
 		}
-		again, err := appendHeader(nil, target)
+		again, err := appendRequest(nil, target)
 		if err != nil || !bytes.Equal(again, b[:len(b)-r.Len()]) {
 			t.Errorf("%+v became %x, %v", target, again, err)
 		}

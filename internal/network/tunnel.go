@@ -1,12 +1,14 @@
 package network
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"time"
 )
 
@@ -89,14 +91,52 @@ func readHeader(r io.Reader) (Target, error) {
 	return t, nil
 }
 
+// request describes a connection to a guest.
+type request struct {
+	Target
+	// client is the source address that the guest should see. It may be zero.
+	client netip.Addr
+}
+
+// clientPrefix starts a request that has a client address. It is not a valid first byte of a header.
+const clientPrefix = 0x7f
+
+// appendRequest encodes a request as a header. A client address (16 bytes) precedes the header, after
+// clientPrefix.
+func appendRequest(b []byte, r request) ([]byte, error) {
+	if r.client.IsValid() {
+		address := r.client.As16()
+		b = append(append(b, clientPrefix), address[:]...)
+	}
+	return appendHeader(b, r.Target)
+}
+
+// readRequest reads a request, and nothing after it.
+func readRequest(r io.Reader) (req request, err error) {
+	var buf [16]byte
+	if _, err := io.ReadFull(r, buf[:1]); err != nil {
+		return req, err
+	}
+	if buf[0] != clientPrefix {
+		req.Target, err = readHeader(io.MultiReader(bytes.NewReader(buf[:1]), r))
+		return req, err
+	}
+	if _, err := io.ReadFull(r, buf[:]); err != nil {
+		return req, err
+	}
+	req.client = netip.AddrFrom16(buf).Unmap()
+	req.Target, err = readHeader(r)
+	return req, err
+}
+
 // openTunnel asks the peer on conn to connect to a target.
-func openTunnel(ctx context.Context, conn net.Conn, t Target) error {
+func openTunnel(ctx context.Context, conn net.Conn, r request) error {
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if err := conn.SetDeadline(time.Now().Add(headerTimeout)); err != nil {
 		return err
 	}
-	header, err := appendHeader(nil, t)
+	header, err := appendRequest(nil, r)
 	if err != nil {
 		return err
 	}

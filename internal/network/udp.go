@@ -69,7 +69,7 @@ func (l *listener) newFlow(ctx context.Context, conn net.PacketConn, from *net.U
 	l.done.Go(func() {
 		defer func() { <-l.ports.accepted }()
 		defer close(s.end)
-		ctx, guest, end := l.dialBackend(ctx)
+		ctx, guest, end := l.dialBackend(ctx, from)
 		if guest == nil {
 			return
 		}

@@ -82,7 +82,7 @@ func TestConfinedServerProcedures(t *testing.T) {
 		if err := api.authorize(ops.WithCaller(t.Context(), adminViaB), procedure); (err == nil) != wantForwarded {
 			t.Errorf("%s forwarded by a confined server: error %v, want allowed = %v", name, err, wantForwarded)
 		}
-		if permissionOf(procedure).GetAudience() == argonv1.Audience_AUDIENCE_SERVERS && name != "FetchSecretKey" && name != "CheckXenBoot" {
+		if permissionOf(procedure).GetAudience() == argonv1.Audience_AUDIENCE_SERVERS && name != "FetchSecretKey" && name != "CheckXenBoot" && name != "GetNicCounters" {
 			continue
 		}
 		want := wantForwarded || name == "BackupCluster" || allowsAnonymous(procedure)

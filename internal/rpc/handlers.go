@@ -552,6 +552,10 @@ func (h serverHandler) FindRoute(ctx context.Context, req *connect.Request[argon
 	return unary(ctx, req, h.api.networks, networkops.Networks.FindRoute)
 }
 
+func (h serverHandler) GetNicCounters(ctx context.Context, req *connect.Request[argonv1.GetNicCountersRequest]) (*connect.Response[argonv1.GetNicCountersResponse], error) {
+	return unary(ctx, req, h.api.networks, networkops.Networks.GetNicCounters)
+}
+
 func (h serverHandler) AddDisk(ctx context.Context, req *connect.Request[argonv1.AddDiskRequest]) (*connect.Response[argonv1.AddDiskResponse], error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.AddDisk)
 }

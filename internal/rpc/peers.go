@@ -158,6 +158,10 @@ func (r remoteServers) FindRoute(ctx context.Context, req *argonv1.FindRouteRequ
 	return forwardUnary(ctx, r.self, req, r.client.FindRoute)
 }
 
+func (r remoteServers) GetNicCounters(ctx context.Context, req *argonv1.GetNicCountersRequest) (*argonv1.GetNicCountersResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.GetNicCounters)
+}
+
 // remoteImages implements ops.ImagePeer.
 type remoteImages struct {
 	self   string

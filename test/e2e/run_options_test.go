@@ -34,8 +34,8 @@ func TestRunOptions(t *testing.T) {
 		{"", "hostname -f", "node1.example"},
 		{"", "cat /etc/resolv.conf", " example\noptions ndots:2"},
 		{"", "ping -c 1 peer && ping -c 1 server", "1 packets received"},
-		{"", "nslookup outside.example server; true", "REFUSED"},
-		{"", `ip=$(awk '$2 == "server" { print $1 }' /etc/hosts)99; ip addr add $ip dev eth0 && ! ping -4 -c 1 -W 1 -I $ip peer`, "0 packets received"},
+		{"", `nslookup outside.example $(ip route | awk '/default/ { print $3 }'); true`, "REFUSED"},
+		{"", `ip=$(ip route | awk '/default/ { print $3 }')99; ip addr add $ip dev eth0 && ! ping -4 -c 1 -W 1 -I $ip peer`, "0 packets received"},
 	} {
 		args := slices.Concat([]string{"app", "exec", "web"}, strings.Fields(step.flags), []string{"--", "sh", "-c", step.script})
 		if got, err := s.Exec(t.Context(), args...); err != nil || !strings.Contains(got, step.want) {

@@ -41,6 +41,8 @@ var longTier = []string{
 	"TestFullShare", "TestShareSuites",
 	// Several rolling updates and restarts of an app.
 	"TestUpdateUnderLoad", "TestLiveness", "TestInitJob",
+	// Network options, with keepalived, ufw and firewalld.
+	"TestPortOptions", "TestOverlayMTU", "TestKeepalived", "TestHostFirewalls",
 	// Shares in Ceph.
 	"TestCephShare", "TestCephShareFailover", "TestCephShareSuites", "TestCephShareOnDebian",
 	// Several power cycles of a whole cluster.

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/dataport"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/network"
+	"github.com/argon-cluster/argon/internal/network/publish"
 )
 
 // Options holds the dependencies of Serve. All fields are required.
@@ -65,7 +66,7 @@ func (s *Snapshot) newPorts(o Options, peers *peer.Clients) *network.Ports {
 		local[b.Target] = b.Address
 	}
 	return network.NewPorts(network.Options{
-		Address: o.Address, ServerID: o.Member.ID(),
+		Address: o.Address, ServerID: o.Member.ID(), Host: publish.Host{},
 		Published: func() ([]network.Publication, <-chan struct{}) { return s.Publications, nil },
 		LocalPort: func(t network.Target) (string, bool) { return local[t], local[t] != "" },
 		Rate:      func(machineID string) uint64 { return s.Rates[machineID] },

@@ -52,7 +52,7 @@ func Take(startID string, st *catalog.State, networks []layout.Network, backends
 		// Copy only what the gateway services read. Floating IPs, for example, hold BGP passwords.
 		s.Networks = append(s.Networks, layout.Network{
 			ID: n.ID, Name: n.Name, Number: n.Number, LAN: n.LAN, VLAN: n.VLAN, Subnets: n.Subnets, Router: n.Router,
-			Isolated: n.Isolated, Encrypted: n.Encrypted, Members: n.Members, Updates: n.Updates,
+			Isolated: n.Isolated, Encrypted: n.Encrypted, CustomMTU: n.CustomMTU, Members: n.Members, Updates: n.Updates,
 		})
 	}
 	for _, b := range backends {

@@ -104,6 +104,9 @@ func (n *Reconciler) runAnnouncements(ctx context.Context) error {
 // serve implements fabric.Options.Serve.
 func (n *Reconciler) serve(list []layout.Network) error {
 	n.mu.Lock()
+	if len(list) != len(n.served) {
+		defer n.hostFirewall.Wake()
+	}
 	n.served = list
 	n.mu.Unlock()
 	n.wake()

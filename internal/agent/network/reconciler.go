@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/dhcp"
 	"github.com/argon-cluster/argon/internal/network/fabric"
 	"github.com/argon-cluster/argon/internal/network/filter"
+	"github.com/argon-cluster/argon/internal/network/hostfw"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/wireguard"
@@ -28,14 +29,15 @@ import (
 
 // Reconciler manages this server's part of the machine networks. See agent/machine.Networks.
 type Reconciler struct {
-	serverID  string
-	view      *catalog.View
-	log       *slog.Logger
-	fabric    *fabric.Fabric
-	services  Services
-	addresses filter.FloatingIPs
-	fence     *filter.Fence
-	gate      Gate
+	serverID     string
+	view         *catalog.View
+	log          *slog.Logger
+	fabric       *fabric.Fabric
+	services     *Services
+	hostFirewall *hostfw.Reconciler
+	addresses    filter.FloatingIPs
+	fence        *filter.Fence
+	gate         Gate
 	// lease is the expiry of this server's lease, and renewed signals that the kernel needs it.
 	// leaseMu keeps an extension in the kernel from undoing a concurrent LimitLease.
 	lease   atomic.Int64
@@ -96,6 +98,7 @@ func New(serverID, address, key string, view *catalog.View, gate Gate, nics *hos
 			return false
 		}),
 	}
+	n.hostFirewall = hostfw.New(n.Served, log)
 	n.encryption = sync.OnceValue(func() *argonv1.Encryption { return Encryption(key, log) })
 	encrypts := wireguard.New(wireguard.Options{ServerID: serverID, Key: key, Process: []string{"/proc/self/exe", "tunnel"}})
 	n.fabric = fabric.New(fabric.Options{
@@ -137,9 +140,15 @@ func Possible(address string) error {
 func Clear(serverID string, log *slog.Logger) error {
 	nothing := func([]layout.Network) error { return nil }
 	n := &Reconciler{fence: filter.NewFence(serverID, boottime.Now)}
+	unprotect := func([]layout.Network) error {
+		if err := hostfw.Clear(context.Background()); err != nil {
+			log.Warn("failed to remove Argon's rules from the host's firewall", "err", err)
+		}
+		return filter.Apply(nil)
+	}
 	return fabric.New(fabric.Options{
 		ServerID: serverID, Networks: func() ([]layout.Network, <-chan struct{}) { return nil, nil },
-		Protect: filter.Apply, Protected: filter.Installed, ForwardFloatingIPs: n.forward,
+		Protect: unprotect, Protected: filter.Installed, ForwardFloatingIPs: n.forward,
 		Encrypt: nothing, Serve: nothing, Log: log,
 	}).Clear()
 }
@@ -290,19 +299,18 @@ func (n *Reconciler) guest(m *argonv1.Machine) fabric.Guest {
 // mtu returns the MTU to advertise on an interface, or 0 for a bridged network, whose hosts already
 // know it.
 func (n *Reconciler) mtu(i *argonv1.NetworkInterface) int {
-	switch spec := n.view.State().Networks.Get(i.GetNetworkId()).GetSpec(); {
-	case spec.GetBridged() != nil:
+	spec := n.view.State().Networks.Get(i.GetNetworkId()).GetSpec()
+	if spec.GetBridged() != nil {
 		return 0
-	case spec.GetOverlay().GetEncrypted():
-		return layout.EncryptedMTU
 	}
-	return layout.MTU
+	return layout.OverlayMTU(spec.GetOverlay())
 }
 
 // plugVeth creates the veth end for an interface of an app instance or a Xen domain.
 func (n *Reconciler) plugVeth(m *argonv1.Machine, i *argonv1.NetworkInterface) (is hypervisor.Network, err error) {
 	is = hypervisor.Network{Kind: hypervisor.Veth, MAC: i.GetMac()}
 	network := n.view.State().Networks.Get(i.GetNetworkId())
+	is.Host, _ = netip.ParseAddr(n.view.State().Servers.Get(n.serverID).GetAddress()) // Possible rejects a host name.
 	is.Domain = network.GetMeta().GetName() + "." + dhcp.Domain
 	lan := network.GetSpec().GetBridged()
 	for _, text := range slices.Concat(network.GetSpec().GetOverlay().GetSubnets(), lan.GetSubnets()) {

@@ -25,13 +25,13 @@ ff02::2	ip6-allrouters
 func resolverFiles(s hypervisor.Spec) []container.File {
 	dns := s.Container.Options.DNS
 	dns.Hostname = cmp.Or(dns.Hostname, s.Name)
-	// The first network that has a resolver supplies it. The resolver is also that network's gateway.
+	// The first network that has a resolver supplies it.
 	var primary hypervisor.Network
 	if i := slices.IndexFunc(s.Networks, func(n hypervisor.Network) bool { return n.Resolver.IsValid() }); i >= 0 {
 		primary = s.Networks[i]
 	}
 	return []container.File{
-		container.SystemFile("/etc/hosts", hostsFile(dns, s.Networks, primary.Resolver)),
+		container.SystemFile("/etc/hosts", hostsFile(dns, s.Networks, primary.Host)),
 		container.SystemFile("/etc/resolv.conf", resolvConf(dns, primary)),
 		container.SystemFile("/etc/hostname", dns.Hostname+"\n"),
 	}
@@ -52,6 +52,9 @@ func hostsFile(dns runopts.DNS, networks []hypervisor.Network, gateway netip.Add
 			full += "." + cmp.Or(dns.Domain, n.Domain)
 		}
 		for _, a := range n.Addresses {
+			if a.Addr().Is6() && n.Addresses[0].Addr().Is4() {
+				continue // Clients would try IPv6 first, on which many images do not listen.
+			}
 			text = fmt.Appendf(text, "%s\t%s %s\n", a.Addr(), full, short)
 		}
 	}
@@ -59,11 +62,14 @@ func hostsFile(dns runopts.DNS, networks []hypervisor.Network, gateway netip.Add
 }
 
 // resolvConf lists the network's resolver first. If the container has its own name servers, that
-// resolver refuses names outside the network, and the client then asks the next server.
+// resolver refuses names outside the network, and the client then asks the next server. The network's
+// domain is not a search domain, because its names would hide the aliases in other networks.
 func resolvConf(dns runopts.DNS, n hypervisor.Network) string {
 	if n.Resolver.IsValid() {
 		dns.Servers = append([]string{n.Resolver.String()}, dns.Servers...)
-		dns.Search = append([]string{n.Domain}, dns.Search...)
+	}
+	if len(dns.Search) > 0 && !slices.ContainsFunc(dns.Options, func(o string) bool { return strings.HasPrefix(o, "ndots:") }) {
+		dns.Options = append([]string{"ndots:0"}, dns.Options...) // Try the name of a workload before the search domains.
 	}
 	var text strings.Builder
 	for _, server := range dns.Servers {

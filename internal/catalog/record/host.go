@@ -1,6 +1,7 @@
 package record
 
 import (
+	"fmt"
 	"net/netip"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -18,4 +19,20 @@ func HostAddresses(s *argonv1.Server) (list []netip.Addr) {
 		}
 	}
 	return list
+}
+
+// DescribeFirewallConflict returns a one-line description of a conflict that a server has reported.
+func DescribeFirewallConflict(s *argonv1.Server, c *argonv1.HostFirewallConflict) string {
+	traffic := "the traffic of workloads"
+	switch c.GetTraffic() {
+	case argonv1.HostTraffic_HOST_TRAFFIC_BRIDGED:
+		traffic = "traffic between workloads"
+	case argonv1.HostTraffic_HOST_TRAFFIC_GATEWAY:
+		traffic = "DHCP or DNS requests"
+	case argonv1.HostTraffic_HOST_TRAFFIC_TUNNEL:
+		traffic = "overlay traffic from other servers"
+	case argonv1.HostTraffic_HOST_TRAFFIC_ROUTED:
+		traffic = "traffic between workloads and external hosts"
+	}
+	return fmt.Sprintf("the host firewall of server %s drops %s in chain %.100q: on that server, run `%.300s`", s.GetMeta().GetName(), traffic, c.GetChain(), c.GetCommand())
 }

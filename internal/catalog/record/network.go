@@ -27,3 +27,39 @@ func Subnets(n *argonv1.Network) (list []netip.Prefix) {
 func InNetwork(m *argonv1.Machine) bool {
 	return slices.ContainsFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool { return i.GetNetworkId() != "" })
 }
+
+// HasExtraAddresses reports whether a NIC may use addresses besides its assigned ones.
+func HasExtraAddresses(nic *argonv1.NetworkInterface) bool {
+	return nic.GetNoAntiSpoofing() || len(nic.GetAllowedIps())+len(nic.GetAllowedMacs()) > 0
+}
+
+// AllowedIPs returns the valid entries of a NIC's allowed_ips.
+func AllowedIPs(nic *argonv1.NetworkInterface) (list []netip.Prefix) {
+	for _, text := range nic.GetAllowedIps() {
+		if p, ok := ParseAllowedIP(text); ok {
+			list = append(list, p)
+		}
+	}
+	return list
+}
+
+// ParseAllowedIP parses a unicast address, or a subnet without host bits.
+func ParseAllowedIP(text string) (p netip.Prefix, ok bool) {
+	if a, err := netip.ParseAddr(text); err == nil {
+		p, ok = netip.PrefixFrom(a, a.BitLen()), a.Zone() == "" && a.IsGlobalUnicast()
+	} else if p, err = netip.ParsePrefix(text); err == nil {
+		ok = p == p.Masked()
+	}
+	return p, ok && !p.Addr().Is4In6()
+}
+
+// MaxPorts is the maximum number of published ports per workload. Each port needs a socket on every
+// address of every server.
+const MaxPorts = 1024
+
+// PortAddress returns the address that a published port is bound to. The zero value means every
+// address.
+func PortAddress(p *argonv1.PublishedPort) netip.Addr {
+	a, _ := netip.ParseAddr(p.GetAddress()) // validated when the port was published
+	return a.Unmap()
+}

@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/network"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/secret"
@@ -418,6 +419,15 @@ var Details = []output.Column[*argonv1.AppView]{
 	{Name: "command", Value: func(v *argonv1.AppView) output.Cell {
 		c := v.GetApp().GetSpec().GetTemplate().GetContainer()
 		return output.Plain(strings.Join(append(append([]string{}, c.GetCommand()...), c.GetArguments()...), " "))
+	}},
+	{Name: "nic options", Value: func(v *argonv1.AppView) output.Cell {
+		var list []string
+		for i, nic := range v.GetApp().GetSpec().GetTemplate().GetNetworks() {
+			if options := network.FormatNICOptions(nic); options != "" {
+				list = append(list, fmt.Sprintf("eth%d %s", i, options))
+			}
+		}
+		return output.Plain(strings.Join(list, "; "))
 	}},
 	{Name: "next run", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetNextRun())) }},
 	{Name: "last run", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetApp().GetRunStarted())) }},

@@ -54,7 +54,7 @@ func (r *removeFlags) apply(s *argonv1.AppSpec) error {
 		cliflag.RemoveEntries(&s.Volumes, "remove-volume", r.volumes, func(v *argonv1.AppVolume) []string { return []string{v.GetName(), v.GetPath()} }),
 		cliflag.RemoveEntries(&s.DependsOn, "remove-depends-on", r.dependencies, func(d *argonv1.AppDependency) []string { return []string{d.GetApp()} }),
 		cliflag.RemoveEntries(&of.Shares, "remove-share", r.shares, func(m *argonv1.ShareMount) []string { return []string{m.GetName(), m.GetPath()} }),
-		cliflag.RemoveEntries(&of.Ports, "unpublish", r.ports, func(p *argonv1.PublishedPort) []string {
+		cliflag.RemoveEntries(&of.Ports, "unpublish", expandPortRanges(r.ports), func(p *argonv1.PublishedPort) []string {
 			return []string{strings.TrimSuffix(portKey(p), "/tcp"), portKey(p), workload.FormatPorts([]*argonv1.PublishedPort{p})}
 		}),
 		cliflag.RemoveEntries(&of.Networks, "remove-network", r.networks, func(n *argonv1.NetworkInterface) []string { return []string{n.GetNetworkId()} }),
@@ -69,6 +69,21 @@ func (r *removeFlags) apply(s *argonv1.AppSpec) error {
 		cliflag.RemoveEntries(&c.Secrets, "remove-env-secret", r.envSecrets, func(u *argonv1.SecretRef) []string { return []string{u.GetVariable()} }),
 		cliflag.RemoveKeys(s.GetServerLabels(), "remove-on-label", r.serverLabels),
 	)
+}
+
+// expandPortRanges replaces each range in the values of --unpublish with its host ports.
+func expandPortRanges(values []string) (list []string) {
+	for _, value := range values {
+		ports, _ := workload.ParsePorts([]string{value}) // An invalid value is reported when it matches no port.
+		if len(ports) < 2 {
+			list = append(list, value)
+			continue
+		}
+		for _, p := range ports {
+			list = append(list, portKey(p))
+		}
+	}
+	return list
 }
 
 func portKey(p *argonv1.PublishedPort) string {

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/network"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -222,6 +223,9 @@ func formatNetworks(v *argonv1.MachineView) string {
 		words := []string{n.GetMac()}
 		if names := v.GetNetworkNames(); i < len(names) && names[i] != "" {
 			words = append([]string{names[i]}, append(n.GetAddresses(), n.GetMac())...)
+		}
+		if options := network.FormatNICOptions(n); options != "" {
+			words = append(words, options)
 		}
 		list = append(list, strings.Join(words, " "))
 	}

@@ -29,10 +29,11 @@ The guest must request an address on it, which most do automatically.`,
 			func(req *argonv1.SetMachineRequest, n *argonv1.NetworkInterface) {
 				req.JoinNetworks = append(req.JoinNetworks, n)
 			}),
-		machineNetworkChange(sess, "set", "Change a machine's address in a network",
+		machineNetworkChange(sess, "set", "Change a NIC's address or options",
 			`Changes a machine's address in one of its networks. A running machine gets a new
-NIC, and the old one is unplugged.`,
-			"  argon machine network set web shop,ip=10.128.0.51",
+NIC, and the old one is unplugged. The other options take effect immediately,
+and are reset if you omit them.`,
+			"  argon machine network set web shop,ip=10.128.0.51\n  argon machine network set web shop,allow-ip=10.128.0.100",
 			func(req *argonv1.SetMachineRequest, n *argonv1.NetworkInterface) {
 				req.JoinNetworks, req.LeaveNetworks = append(req.JoinNetworks, n), append(req.LeaveNetworks, n.GetNetworkId())
 			}),
@@ -48,9 +49,11 @@ is stopped, because published ports forward to it.`,
 
 // machineNetworkChange returns a command that changes a machine's networks.
 func machineNetworkChange(sess *session.Session, verb, short, long, example string, edit func(*argonv1.SetMachineRequest, *argonv1.NetworkInterface)) *cobra.Command {
-	network := "NETWORK[,ip=IP][,mac=MAC]"
+	network := "NETWORK[,OPTION...]"
 	if verb == "rm" {
 		network = "NETWORK"
+	} else {
+		long += "\n\n" + networkcmd.NICOptionsHelp
 	}
 	cmd := &cobra.Command{
 		Use: verb + " MACHINE " + network, Short: short, Long: long, Example: example, Args: command.Takes("MACHINE", network),
@@ -92,6 +95,7 @@ func networkListCommand(sess *session.Session) *cobra.Command {
 				return output.Plain(output.OrDash(strings.Join(n.GetAddresses(), ", ")))
 			}},
 			{Name: "mac", Value: func(n *argonv1.NetworkInterface) output.Cell { return output.Plain(n.GetMac()) }},
+			output.Text("options", networkcmd.FormatNICOptions),
 		})
 	})
 	return cmd
@@ -99,7 +103,7 @@ func networkListCommand(sess *session.Session) *cobra.Command {
 
 // addNetworks adds the --network flag to a command that creates a machine.
 func addNetworks(sess *session.Session, cmd *cobra.Command, networks *[]string) {
-	cmd.Flags().StringArrayVar(networks, "network", nil, "connect to a network, `NAME[,ip=IP][,mac=MAC]` (repeatable; default: the network named default, if it exists)")
+	cmd.Flags().StringArrayVar(networks, "network", nil, "connect to a network, `NAME[,OPTION...]`, with the options "+networkcmd.NICOptions+" (repeatable; default: the network named default, if it exists)")
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
 }

@@ -45,13 +45,15 @@ func (p *partFlags) read(cmd *cobra.Command, req *argonv1.SetMachineRequest) (er
 	}
 	for _, port := range p.unpublish {
 		ports, err := workload.ParsePorts([]string{port})
-		switch {
-		case err != nil || strings.Contains(port, ":"):
+		if err != nil || strings.Contains(port, ":") {
 			return command.Usagef(cmd, "invalid --unpublish %q (want a port such as 8080 or 53/udp)", port)
-		case ports[0].GetUdp():
-			req.UnpublishUdp = append(req.UnpublishUdp, ports[0].GetClusterPort())
-		default:
-			req.Unpublish = append(req.Unpublish, ports[0].GetClusterPort())
+		}
+		for _, p := range ports {
+			if p.GetUdp() {
+				req.UnpublishUdp = append(req.UnpublishUdp, p.GetClusterPort())
+			} else {
+				req.Unpublish = append(req.Unpublish, p.GetClusterPort())
+			}
 		}
 	}
 	req.DeletionProtection = cliflag.ProtectionChange(cmd)

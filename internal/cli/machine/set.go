@@ -51,7 +51,7 @@ A configuration that no server could provide is rejected.`,
 	var parts partFlags
 	parts.add(sess, cmd, req)
 	var networks []string
-	flags.StringArrayVar(&networks, "network", nil, "replace the machine's networks with `NAME[,ip=IP][,mac=MAC]` (repeatable)")
+	flags.StringArrayVar(&networks, "network", nil, "replace the machine's networks with `NAME[,OPTION...]`, with the options "+network.NICOptions+" (repeatable)")
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
 	flags.Uint32Var(&req.Replicas, "replicas", 0, "number of replicas of the volumes created with the machine, and of its checkpoints: 1, 2 or 3")

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -18,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
 // NewCommand returns the "argon network" command.
@@ -29,6 +31,8 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		createCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), renameCommand(sess), traceCommand(sess),
 		removeCommand(sess))
 }
+
+const mtuUsage = "MTU of an overlay network, 1280 to 9000 (default: 1400, or 1320 if encrypted)"
 
 func createCommand(sess *session.Session) *cobra.Command {
 	overlay := &argonv1.Overlay{}
@@ -60,6 +64,7 @@ machines join one VLAN of the bridge or NIC, and no addresses move.`,
 	cmd.Flags().StringSliceVar(&overlay.Subnets, "subnet", nil, "IPv4 subnet, IPv6 subnet or both, such as 10.20.0.0/16 or fd12:3456:789a::/64 (default: a free subnet of each)")
 	cmd.Flags().BoolVar(&overlay.Isolated, "isolated", false, "block all outbound traffic from the network")
 	cmd.Flags().BoolVar(&overlay.NoNat, "no-nat", false, "keep the machines' source addresses on outbound traffic; external hosts need a return route")
+	cmd.Flags().Uint32Var(&overlay.Mtu, "mtu", 0, mtuUsage)
 	encrypt := cmd.Flags().Bool("encrypt", false, "encrypt the network's traffic between servers (default: if all servers' kernels support it)")
 	lan := &argonv1.Bridged{}
 	cmd.Flags().StringVar(&lan.Bridge, "bridge", "", "host bridge or NIC that connects to an existing network")
@@ -71,7 +76,7 @@ machines join one VLAN of the bridge or NIC, and no addresses move.`,
 	peer := addPeerFlags(cmd)
 	cmd.MarkFlagsRequiredTogether("bgp-peer", "bgp-as")
 	cmd.MarkFlagsMutuallyExclusive("isolated", "no-nat")
-	for _, other := range []string{"isolated", "no-nat", "encrypt"} {
+	for _, other := range []string{"isolated", "no-nat", "encrypt", "mtu"} {
 		cmd.MarkFlagsMutuallyExclusive("bridge", other)
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -131,7 +136,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Networks.GetNetwork, &argonv1.GetNetworkRequest{Name: args[0]})
+		res, err := client.Call(ctx, c.Networks.GetNetwork, &argonv1.GetNetworkRequest{Name: args[0], Counters: true})
 		if err != nil {
 			return err
 		}
@@ -231,6 +236,19 @@ var networkDetails = []output.Column[*argonv1.GetNetworkResponse]{
 		}
 		return output.Plain(strings.Join(lines, ", "))
 	}},
+	memberDetail("aliases", func(m *argonv1.NetworkMember) string { return strings.Join(m.GetAliases(), ",") }),
+	memberDetail("spoofed packets", func(m *argonv1.NetworkMember) string {
+		if m.GetSpoofedPackets() == 0 {
+			return ""
+		}
+		return fmt.Sprint(m.GetSpoofedPackets())
+	}),
+	output.Text("mtu", func(r *argonv1.GetNetworkResponse) string {
+		if o := r.GetNetwork().GetNetwork().GetSpec().GetOverlay(); o != nil {
+			return strconv.Itoa(layout.OverlayMTU(o))
+		}
+		return ""
+	}),
 	{Name: "between servers", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
 		return output.Plain(encryptionText(r.GetNetwork().GetNetwork().GetSpec()))
 	}},
@@ -248,27 +266,15 @@ var networkDetails = []output.Column[*argonv1.GetNetworkResponse]{
 	}},
 }
 
-// ParseInterfaces parses --network values: a network name followed by comma-separated ip= and mac=
-// options.
-func ParseInterfaces(specs []string) ([]*argonv1.NetworkInterface, error) {
-	var list []*argonv1.NetworkInterface
-	for _, spec := range specs {
-		name, rest, _ := strings.Cut(spec, ",")
-		i := &argonv1.NetworkInterface{NetworkId: name}
-		for _, part := range strings.FieldsFunc(rest, func(r rune) bool { return r == ',' }) {
-			switch key, value, _ := strings.Cut(part, "="); key {
-			case "ip":
-				i.Addresses = append(i.Addresses, value)
-			case "mac":
-				i.Mac = value
-			default:
-				return nil, fmt.Errorf("invalid --network %q: unknown option %q (want ip=ADDRESS or mac=ADDRESS)", spec, part)
+// memberDetail returns a field that lists the members for which value is not empty.
+func memberDetail(name string, value func(*argonv1.NetworkMember) string) output.Column[*argonv1.GetNetworkResponse] {
+	return output.Text(name, func(r *argonv1.GetNetworkResponse) string {
+		var list []string
+		for _, m := range r.GetMembers() {
+			if text := value(m); text != "" {
+				list = append(list, m.GetMachine()+": "+text)
 			}
 		}
-		if name == "" || strings.Contains(name, "=") {
-			return nil, fmt.Errorf("invalid --network %q: must start with a network name", spec)
-		}
-		list = append(list, i)
-	}
-	return list, nil
+		return strings.Join(list, "; ")
+	})
 }

@@ -24,10 +24,12 @@ func setCommand(sess *session.Session) *cobra.Command {
 	lan, mask := &argonv1.Bridged{}, &fieldmaskpb.FieldMask{}
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change the settings of a bridged network",
+		Short: "Change the settings of a network",
 		Long: `Changes a network that was created with --bridge. Its machines are not
 reconfigured. They learn a new gateway when they renew their DHCP lease or
-restart.`,
+restart.
+
+The MTU of an overlay network can change while none of its members is running.`,
 		Example: `  argon network set office --range 192.0.2.100-192.0.2.200
   argon network set office --gateway none
   argon network set office --bgp-peer 192.0.2.1 --bgp-as 64512:64513
@@ -39,6 +41,7 @@ restart.`,
 	cmd.Flags().StringVar(&lan.Range, "range", "", "address range for the network's machines, such as 192.0.2.100-192.0.2.150")
 	cmd.Flags().StringVar(&lan.Gateway, "gateway", "", "`ADDRESS` of the default gateway, or \"none\" to remove it")
 	peer := addPeerFlags(cmd)
+	mtu := cmd.Flags().Uint32("mtu", 0, mtuUsage)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if lan.GetGateway() == noneValue {
 			lan.Gateway = ""
@@ -48,6 +51,7 @@ restart.`,
 		}
 		fields := maps.Clone(peerFields)
 		fields["range"], fields["gateway"] = []string{"bridged.range"}, []string{"bridged.gateway"}
+		fields["mtu"] = []string{"overlay.mtu"}
 		if lan.GetBgpPeer() == nil {
 			fields["bgp-peer"] = []string{"bridged.bgp_peer"}
 		}
@@ -58,9 +62,11 @@ restart.`,
 		return nil
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		return setNetwork(ctx, sess, c, *f, &argonv1.SetNetworkRequest{
-			Name: args[0], Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lan}}, UpdateMask: mask,
-		})
+		spec := &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lan}}
+		if cmd.Flags().Changed("mtu") {
+			spec.Kind = &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Mtu: *mtu}}
+		}
+		return setNetwork(ctx, sess, c, *f, &argonv1.SetNetworkRequest{Name: args[0], Spec: spec, UpdateMask: mask})
 	})
 	return cmd
 }

@@ -118,30 +118,6 @@ func splitVolumeSpec(spec string) (name, path string, options []string, err erro
 	return name, path, options, err
 }
 
-// AddPublish adds the --publish flag to a command.
-func AddPublish(cmd *cobra.Command, ports *[]string) {
-	cmd.Flags().StringArrayVarP(ports, "publish", "p", nil, "forward a port on every server's address to a guest port, as `HOST_PORT:GUEST_PORT[/udp]`, such as 8080:80 (repeatable)")
-}
-
-// ParsePorts parses HOST_PORT:GUEST_PORT pairs. A single number is used for both ports.
-func ParsePorts(specs []string) ([]*argonv1.PublishedPort, error) {
-	var ports []*argonv1.PublishedPort
-	for _, spec := range specs {
-		numbers, protocol, _ := strings.Cut(spec, "/")
-		cluster, guest, pair := strings.Cut(numbers, ":")
-		if !pair {
-			guest = cluster
-		}
-		from, errFrom := strconv.ParseUint(cluster, 10, 16)
-		to, errTo := strconv.ParseUint(guest, 10, 16)
-		if errFrom != nil || errTo != nil || from == 0 || to == 0 || protocol != "" && protocol != "udp" && protocol != "tcp" {
-			return nil, fmt.Errorf("invalid --publish %q (want HOST_PORT:GUEST_PORT, such as 8080:80 or 53:53/udp)", spec)
-		}
-		ports = append(ports, &argonv1.PublishedPort{ClusterPort: uint32(from), GuestPort: uint32(to), Udp: protocol == "udp"})
-	}
-	return ports, nil
-}
-
 // DefaultPriority is the priority of machines that do not set one.
 const DefaultPriority = "ordinary"
 

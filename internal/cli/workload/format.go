@@ -1,9 +1,7 @@
 package workload
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -48,12 +46,4 @@ func MachineState(m *argonv1.Machine) output.Cell {
 		c.Color = output.Yellow
 	}
 	return c
-}
-
-func FormatPorts(ports []*argonv1.PublishedPort) string {
-	list := make([]string, len(ports))
-	for i, p := range ports {
-		list[i] = fmt.Sprintf("%d:%s", p.GetClusterPort(), record.FormatPort(p.GetGuestPort(), p.GetUdp()))
-	}
-	return strings.Join(list, ",")
 }

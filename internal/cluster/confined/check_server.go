@@ -60,6 +60,7 @@ func copyFacts(from, to *argonv1.Server) {
 	to.Architecture, to.CpuLevel, to.CpuName = from.Architecture, from.CpuLevel, from.CpuName
 	to.Containment, to.Confinement, to.DirectoryProblem = from.Containment, from.Confinement, from.DirectoryProblem
 	to.NoOutboundReason, to.ClosedPorts, to.HostAddresses = from.NoOutboundReason, from.ClosedPorts, from.HostAddresses
+	to.HostRoutes, to.LinkMtu, to.FirewallConflicts = from.HostRoutes, from.LinkMtu, from.FirewallConflicts
 	to.Bridges, to.Nics = from.Bridges, from.Nics
 	to.CertificateExpires, to.TrustedCas, to.IssuingCa = from.CertificateExpires, from.TrustedCas, from.IssuingCa
 	to.SecretKeyId = from.SecretKeyId

@@ -153,26 +153,7 @@ func changeMachine(ctx context.Context, c Service, s Step, as *argonv1.CreateMac
 	// source must stay marked as inherited.
 	req := &argonv1.SetMachineRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: labelsOf(s.Request), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision}
 	req.UpdateMask.Paths = slices.DeleteFunc(req.GetUpdateMask().GetPaths(), func(path string) bool { return path == "ports" }) // Ports are handled below.
-	had, want := now.GetMachine().GetMachine().GetSpec().GetPorts(), as.GetSpec().GetPorts()
-	lacks := func(list []*argonv1.PublishedPort, p *argonv1.PublishedPort) bool {
-		return !slices.ContainsFunc(list, func(o *argonv1.PublishedPort) bool {
-			return o.GetClusterPort() == p.GetClusterPort() && o.GetGuestPort() == p.GetGuestPort() && o.GetUdp() == p.GetUdp()
-		})
-	}
-	for _, p := range had {
-		switch {
-		case !lacks(want, p):
-		case p.GetUdp():
-			req.UnpublishUdp = append(req.UnpublishUdp, p.GetClusterPort())
-		default:
-			req.Unpublish = append(req.Unpublish, p.GetClusterPort())
-		}
-	}
-	for _, p := range want {
-		if lacks(had, p) {
-			req.Publish = append(req.Publish, p)
-		}
-	}
+	replacePorts(req, now.GetMachine().GetMachine().GetSpec().GetPorts(), as.GetSpec().GetPorts())
 	res, err := mutate(ctx, c, c.Machines.SetMachine, req)
 	if err != nil {
 		return err

@@ -67,7 +67,7 @@ var kinds = []kind{
 	{
 		record:     catalog.KindNetwork,
 		request:    &argonv1.CreateNetworkRequest{},
-		changeable: []string{"spec.bridged.range", "spec.bridged.gateway", "spec.bridged.bgp_peer"},
+		changeable: []string{"spec.bridged.range", "spec.bridged.gateway", "spec.bridged.bgp_peer", "spec.overlay.mtu"},
 		defaulted:  []string{"spec.overlay.subnets"},
 		read:       (*State).readNetworks,
 		write:      writeNetwork,
@@ -134,6 +134,7 @@ var kinds = []kind{
 		record:  catalog.KindMachine,
 		request: &argonv1.CreateMachineRequest{},
 		changeable: []string{
+			"spec.networks.aliases", "spec.networks.allowed_ips", "spec.networks.allowed_macs", "spec.networks.no_anti_spoofing", "spec.networks.trunk_vlans",
 			"disk_bytes", "volumes.size_bytes", "replicas", "volumes.replicas",
 			"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits", "spec.on_failure", "spec.checkpoint_interval", "spec.checkpoints_kept",
 			"spec.stop_timeout", "spec.ports", "spec.rebalance", "spec.priority", "spec.anti_affinity", "spec.affinity", "spec.container", "spec.shares",

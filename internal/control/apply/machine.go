@@ -80,3 +80,21 @@ func applyMachineReplicas(ctx context.Context, c Service, s Step, want *argonv1.
 	}
 	return nil
 }
+
+// replacePorts makes req replace a machine's published ports. The request is one transaction, so the
+// ports that stay keep their connections.
+func replacePorts(req *argonv1.SetMachineRequest, have, want []*argonv1.PublishedPort) {
+	if slices.EqualFunc(have, want, func(a, b *argonv1.PublishedPort) bool { return proto.Equal(a, b) }) {
+		return
+	}
+	for _, p := range have {
+		list := &req.Unpublish
+		if p.GetUdp() {
+			list = &req.UnpublishUdp
+		}
+		if !slices.Contains(*list, p.GetClusterPort()) { // A port may be published on several addresses.
+			*list = append(*list, p.GetClusterPort())
+		}
+	}
+	req.Publish = want
+}

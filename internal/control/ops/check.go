@@ -4,6 +4,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -15,7 +16,7 @@ const (
 	MaxReplicas     = 3
 
 	MaxDisks = hypervisor.MaxDisks
-	MaxPorts = 64
+	MaxPorts = record.MaxPorts
 
 	maxZoneLength = 63
 )

@@ -82,6 +82,8 @@ type Parts struct {
 	SignCertificate func(copyID string, publicKey []byte) (credential.Signed, error)
 	// AddressInUse reports whether another host on a local subnet has an address. The field may be nil.
 	AddressInUse func(context.Context, netip.Addr) bool
+	// SpoofedPackets returns this host's anti-spoofing counters by tap device. The field may be nil.
+	SpoofedPackets func() (map[string]uint64, error)
 	// Route returns the source address and the device that this host uses to reach an address.
 	Route func(to netip.Addr) (source netip.Addr, device string, err error)
 	Now   func() time.Time

@@ -38,6 +38,7 @@ func SpecOf(r catalog.Record) *argonv1.MachineSpec {
 // NeedsOf returns the host features without which a machine or an app cannot run.
 func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	spec := SpecOf(r)
+	needs = spoofingNeeds(st, spec)
 	for _, p := range spec.GetPorts() {
 		if p.GetClusterPort() < firstUnprivilegedPort {
 			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_LOW_PORTS, "port " + record.FormatPort(p.GetClusterPort(), p.GetUdp())})

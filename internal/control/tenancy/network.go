@@ -2,8 +2,10 @@ package tenancy
 
 import (
 	"cmp"
+	"fmt"
 	"iter"
 	"slices"
+	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -55,4 +57,31 @@ func ownsAny[R record.Named](st *catalog.State, records iter.Seq[R]) bool {
 		}
 	}
 	return false
+}
+
+// spoofingNeeds returns the NIC options that reach beyond a project. A few extra addresses in the
+// project's own overlay do not. An unlimited number could fill the server's conntrack table and FDB.
+func spoofingNeeds(st *catalog.State, spec *argonv1.MachineSpec) (needs []Need) {
+	for _, nic := range spec.GetNetworks() {
+		n := st.Networks.Get(nic.GetNetworkId())
+		bridged := n.GetSpec().GetBridged() != nil
+		need := func(format string, args ...any) {
+			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_SPOOFING, fmt.Sprintf(format, args...) + " in network " + n.GetMeta().GetName()})
+		}
+		if nic.GetNoAntiSpoofing() {
+			need("a NIC without anti-spoofing")
+		}
+		for _, p := range record.AllowedIPs(nic) {
+			if bridged || !p.IsSingleIP() {
+				need("allowed IP %s", p)
+			}
+		}
+		if bridged && len(nic.GetAllowedMacs()) > 0 {
+			need("allowed MAC address %s", strings.Join(nic.GetAllowedMacs(), ", "))
+		}
+		if len(nic.GetTrunkVlans()) > 0 {
+			need("a trunk with VLANs %v", nic.GetTrunkVlans())
+		}
+	}
+	return needs
 }

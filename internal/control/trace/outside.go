@@ -7,6 +7,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/network"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -44,7 +45,7 @@ func (w *walk) noSharedNetwork(to *argonv1.Machine) bool {
 	from, name := w.From.GetMeta().GetName(), to.GetMeta().GetName()
 	for _, p := range slices.Backward(to.GetSpec().GetPorts()) {
 		if p.GetGuestPort() == uint32(w.Port) && p.GetUdp() == w.UDP {
-			return w.stop("%s and %s share no network: use published port %s on another server", from, name, record.FormatPort(p.GetClusterPort(), p.GetUdp()))
+			return w.stop("%s and %s share no network: use published port %s on any server", from, name, record.FormatPort(p.GetClusterPort(), p.GetUdp()))
 		}
 	}
 	w.suggest(argonv1.RemedyAction_REMEDY_ACTION_PUBLISH_PORT, "machine", name, "")
@@ -72,15 +73,18 @@ func (w *walk) egress(on, to *argonv1.Server) bool {
 		w.source = p.address()
 		switch {
 		case p.LAN != "":
-			return w.hop("external network")
-		case to != nil && to == on && w.Port != 0:
-			return w.stop("a machine can reach its own server only by ping and for the gateway's DHCP and DNS")
+			return w.checkHost(p, argonv1.HostTraffic_HOST_TRAFFIC_BRIDGED) && w.hop("external network")
+		case to != nil && to == on && w.Port != 0 && !w.isPublished():
+			return w.stop("a machine can reach its own server only by ping and for the gateway's DHCP and DNS, or on a published port")
 		case to != nil && to == on:
 			return true
 		}
 		route := w.route()
 		if route.Device == loopback {
 			return true // the packet stays on the server
+		}
+		if !w.checkHost(p, argonv1.HostTraffic_HOST_TRAFFIC_ROUTED) {
+			return false
 		}
 		if a := w.floatingSource(p, route); a != "" {
 			return w.hop("egress from %s with floating IP %s as source", p.server, a)
@@ -189,11 +193,25 @@ func (w *walk) viaFloatingIP(a *argonv1.FloatingIP) bool {
 
 func (w *walk) serverAt(a netip.Addr) *argonv1.Server {
 	for s := range w.st.Servers.Values() {
-		if has, err := netip.ParseAddr(s.GetAddress()); err == nil && has.Unmap() == a {
+		if slices.Contains(record.HostAddresses(s), a) {
 			return s
 		}
 	}
 	return nil
+}
+
+// matchesPort reports whether the packet is addressed to a published port.
+func (w *walk) matchesPort(p *argonv1.PublishedPort) bool {
+	return p.GetClusterPort() == uint32(w.Port) && p.GetUdp() == w.UDP && network.Binds(record.PortAddress(p), w.To.Address)
+}
+
+func (w *walk) isPublished() bool {
+	for m := range w.st.MachinesAt(uint32(w.Port)) {
+		if slices.ContainsFunc(m.GetSpec().GetPorts(), w.matchesPort) {
+			return true
+		}
+	}
+	return false
 }
 
 // published traces the packet through a server's published port.
@@ -205,7 +223,7 @@ func (w *walk) published(at *argonv1.Server) bool {
 	port := record.FormatPort(uint32(w.Port), w.UDP)
 	for m := range w.st.MachinesAt(uint32(w.Port)) {
 		for _, p := range m.GetSpec().GetPorts() {
-			if p.GetClusterPort() != uint32(w.Port) || p.GetUdp() != w.UDP {
+			if !w.matchesPort(p) {
 				continue
 			}
 			for _, closed := range at.GetClosedPorts() {

@@ -24,6 +24,24 @@ type Target struct {
 
 func (t Target) String() string { return t.text }
 
+// FindFrom is like Find, but first looks for an alias in the sender's networks, as DNS does.
+func FindFrom(st *catalog.State, from *argonv1.Machine, text string) (t Target, ok bool) {
+	isText := func(alias string) bool { return strings.EqualFold(alias, text) }
+	for _, own := range from.GetSpec().GetNetworks() {
+		for m := range st.MachinesIn(own.GetNetworkId()) {
+			if !record.Running(t.Machine) && slices.ContainsFunc(m.GetSpec().GetNetworks(), func(nic *argonv1.NetworkInterface) bool {
+				return nic.GetNetworkId() == own.GetNetworkId() && slices.ContainsFunc(nic.GetAliases(), isText)
+			}) {
+				t = Target{Machine: m, text: text}
+			}
+		}
+		if t.Machine != nil {
+			return t, true
+		}
+	}
+	return Find(st, text)
+}
+
 // Find resolves a machine name such as web or web.shop.argon, an IP address, or an external
 // hostname. ok is false if the named machine does not exist.
 func Find(st *catalog.State, text string) (t Target, ok bool) {

@@ -1,7 +1,7 @@
 // Package trace computes the path that a machine's packet would take, and what would drop it.
 //
 // The path is a function of the catalog's records. No packet is sent, and other configuration in
-// guests and on hosts is not taken into account.
+// guests and on hosts is not taken into account, except for the firewall conflicts that servers report.
 package trace
 
 import (
@@ -135,6 +135,7 @@ type attachment struct {
 	layout.Network
 	own    layout.Member
 	server string
+	host   *argonv1.Server
 }
 
 func (p attachment) address() netip.Addr {
@@ -160,7 +161,7 @@ func (w *walk) attachments(m *argonv1.Machine) (list []attachment) {
 		for _, n := range known {
 			own := slices.IndexFunc(n.Members, func(o layout.Member) bool { return o.MAC == i.GetMac() })
 			if n.ID == i.GetNetworkId() && own >= 0 {
-				list = append(list, attachment{n, n.Members[own], w.server(on)})
+				list = append(list, attachment{n, n.Members[own], w.server(on), w.st.Servers.Get(on)})
 			}
 		}
 	}
@@ -177,6 +178,16 @@ func (w *walk) depart(p attachment, to netip.Addr) bool {
 		return w.hop("bridge %s on %s for network %s", p.LAN, p.server, p.Name)
 	}
 	return w.hop("bridge of network %s on %s", p.Name, p.server)
+}
+
+// checkHost stops the trace if the host's own firewall drops this kind of traffic at an attachment.
+func (w *walk) checkHost(p attachment, traffic argonv1.HostTraffic) bool {
+	for _, c := range p.host.GetFirewallConflicts() {
+		if c.GetTraffic() == traffic && slices.Contains(c.GetNetworkIds(), p.ID) {
+			return w.stop("%s", record.DescribeFirewallConflict(p.host, c))
+		}
+	}
+	return true
 }
 
 // checkFirewall evaluates the firewall rules at a machine's attachment.

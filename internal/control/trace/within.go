@@ -7,6 +7,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -22,7 +23,7 @@ func (w *walk) within(p attachment) (found, continues bool) {
 			return false, false
 		}
 		if slices.ContainsFunc(p.Subnets, func(s netip.Prefix) bool { return ipam.Gateway(s) == a }) {
-			return true, w.depart(p, a) && w.gateway(p)
+			return true, w.depart(p, a) && w.checkHost(p, argonv1.HostTraffic_HOST_TRAFFIC_GATEWAY) && w.gateway(p)
 		}
 		for m := range w.st.MachinesWithAddress(p.ID, a.String()) {
 			to = m
@@ -30,6 +31,9 @@ func (w *walk) within(p attachment) (found, continues bool) {
 		if to == nil {
 			if !w.depart(p, a) {
 				return true, false
+			}
+			if len(machines.SharingAddress(w.st, p.ID, a)) > 0 {
+				return true, w.hop("%s (an allowed IP: the guests decide which of them answers)", a)
 			}
 			w.suggest(argonv1.RemedyAction_REMEDY_ACTION_SHOW, "network", p.Name, "")
 			return true, w.stop("no machine in network %s has the address %s", p.Name, a)
@@ -47,7 +51,7 @@ func (w *walk) within(p attachment) (found, continues bool) {
 			a, _ = netip.ParseAddr(text)
 		}
 	}
-	return true, w.depart(p, a) && w.checkRunning(to) && w.arrive(p, to)
+	return true, w.depart(p, a) && w.checkRunning(to) && w.checkHost(p, argonv1.HostTraffic_HOST_TRAFFIC_BRIDGED) && w.arrive(p, to)
 }
 
 func containsAddr(n layout.Network, a netip.Addr) bool {
@@ -74,6 +78,10 @@ func (w *walk) arrive(p attachment, to *argonv1.Machine) bool {
 				w.hop("the external network, to bridge %s of %s", there.LAN, there.server)
 			} else {
 				w.hop("tunnel to %s", there.server)
+			}
+			// The replies must pass the sender's host firewall too.
+			if !w.checkHost(there, argonv1.HostTraffic_HOST_TRAFFIC_TUNNEL) || !w.checkHost(there, argonv1.HostTraffic_HOST_TRAFFIC_BRIDGED) || !w.checkHost(p, argonv1.HostTraffic_HOST_TRAFFIC_TUNNEL) {
+				return false
 			}
 		}
 		return w.checkFirewall(there, false, p.address()) && w.hop("%s", there)

@@ -73,7 +73,7 @@ type Host struct {
 	Address string `json:"address"`
 }
 
-// HostGateway stands for the server's address in the container's network.
+// HostGateway stands for the address of the container's server.
 const HostGateway = "host-gateway"
 
 // MaxID is the highest user or group ID in a container.

@@ -1,8 +1,8 @@
 // Package dns implements the DNS server on each network's gateway.
 //
-// It answers forward and reverse queries for the network's machines, as a pure function of the
-// network, and forwards all other queries to this server's resolvers. It never resolves names in
-// other networks, which machines cannot reach.
+// It answers forward and reverse queries for the members of the client's overlay networks, as a pure
+// function of those networks, and forwards all other queries to this server's resolvers. It never
+// resolves names in other networks, which the client cannot reach.
 package dns
 
 import (
@@ -20,7 +20,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
-	"github.com/argon-cluster/argon/internal/network/dhcp"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -44,6 +43,7 @@ const (
 // service is the DNS server of one network.
 type service struct {
 	now      func() layout.Network
+	all      func() []layout.Network
 	forwards *slots
 	streams  *slots
 	servers  []*dns.Server
@@ -53,10 +53,11 @@ func newService(now func() layout.Network) *service {
 	return &service{now: now, forwards: newSlots(maxForwards, forwardsPerWorkload), streams: newSlots(maxStreams, streamsPerWorkload)}
 }
 
-// Start starts a DNS server on a network's gateway addresses. It has the signature that package
-// gateway uses to start services.
-func Start(now func() layout.Network) (io.Closer, error) {
+// Start starts a DNS server on a network's gateway addresses. now returns that network, and all
+// returns every network on this server.
+func Start(now func() layout.Network, all func() []layout.Network) (io.Closer, error) {
 	s := newService(now)
+	s.all = all
 	// Bind to the bridge, so that hosts that merely have a route to the gateway's address are not
 	// served.
 	only := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
@@ -103,7 +104,7 @@ func (s *service) Close() error {
 // ServeDNS implements dns.Handler.
 func (s *service) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	n := s.now()
-	reply := answer(n, q)
+	reply := answer(scopeOf(n, s.all(), clientIP(w.RemoteAddr())), q)
 	if reply == nil && hasOwnResolvers(n, w.RemoteAddr()) {
 		reply = new(dns.Msg).SetRcode(q, dns.RcodeRefused) // the client then asks its next name server
 	}
@@ -114,23 +115,26 @@ func (s *service) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 		}
 		reply = new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)
 	}
+	if w.RemoteAddr().Network() == "udp" { // An app can have more instances than fit in a datagram.
+		reply.Truncate(dns.MinMsgSize)
+	}
 	_ = w.WriteMsg(reply) // The client retries if the reply is lost.
 }
 
-// answer returns the reply to a DNS query that can be answered from the network's own records. It
+// answer returns the reply to a DNS query that can be answered from the client's networks. It
 // returns nil if the query must be forwarded to an upstream resolver.
-func answer(n layout.Network, q *dns.Msg) *dns.Msg {
+func answer(in scope, q *dns.Msg) *dns.Msg {
 	reply := new(dns.Msg).SetReply(q)
 	if len(q.Question) != 1 || q.Opcode != dns.OpcodeQuery {
 		return reply.SetRcode(q, dns.RcodeNotImplemented)
 	}
-	reply.Authoritative, reply.RecursionAvailable = true, !n.Isolated
+	reply.Authoritative, reply.RecursionAvailable = true, !in.isolated()
 	about := q.Question[0]
-	records, known := lookUp(n, strings.ToLower(about.Name))
+	records, known := in.lookUp(strings.ToLower(about.Name))
 	switch {
 	case known && records == nil:
 		reply.Rcode = dns.RcodeNameError
-	case !known && n.Isolated:
+	case !known && in.isolated():
 		reply.Rcode = dns.RcodeRefused // forwarded queries could be used to tunnel out
 	case !known:
 		return nil
@@ -142,38 +146,6 @@ func answer(n layout.Network, q *dns.Msg) *dns.Msg {
 		}
 	}
 	return reply
-}
-
-// lookUp returns the DNS records for a name. The boolean result reports whether this network's DNS
-// server is authoritative for the name. If the server is authoritative and there are no records,
-// the name does not exist.
-func lookUp(n layout.Network, name string) (records []dns.RR, known bool) {
-	zone := n.Name + "." + dhcp.Domain + "."
-	if a, ok := parseReverseName(name); ok {
-		for m := range n.All() {
-			if slices.Contains(m.Addresses, a) {
-				records = append(records, &dns.PTR{Hdr: dns.RR_Header{Rrtype: dns.TypePTR}, Ptr: m.Machine + "." + zone})
-			}
-		}
-		return records, slices.ContainsFunc(n.Subnets, func(p netip.Prefix) bool { return p.Contains(a) })
-	}
-	if name == zone || name == dhcp.Domain+"." {
-		return []dns.RR{}, true // These names exist but have no records (empty non-terminals).
-	}
-	machine := strings.TrimSuffix(strings.TrimSuffix(name, "."), "."+strings.TrimSuffix(zone, "."))
-	for m := range n.All() {
-		if runs := (m.Local || m.Endpoint.IsValid()) && !m.Withdrawn; m.Machine != machine && (m.App != machine || !runs) {
-			continue // an app's name resolves to all its running instances
-		}
-		for _, a := range m.Addresses {
-			if a.Is4() {
-				records = append(records, &dns.A{Hdr: dns.RR_Header{Rrtype: dns.TypeA}, A: a.AsSlice()})
-			} else {
-				records = append(records, &dns.AAAA{Hdr: dns.RR_Header{Rrtype: dns.TypeAAAA}, AAAA: a.AsSlice()})
-			}
-		}
-	}
-	return records, dns.CountLabel(name) == 1 || dns.IsSubDomain(dhcp.Domain+".", name)
 }
 
 // parseReverseName returns the address in a reverse lookup name, such as 2.0.7.10.in-addr.arpa. or

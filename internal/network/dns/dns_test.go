@@ -59,7 +59,7 @@ func TestAnswer(t *testing.T) {
 		{isolated, "web.", dns.TypeA, "10.7.0.2"},
 		{isolated, "example.org.", dns.TypeA, "REFUSED"},
 	} {
-		reply, got := answer(tc.in, new(dns.Msg).SetQuestion(tc.name, tc.kind)), ""
+		reply, got := answer(scope{tc.in}, new(dns.Msg).SetQuestion(tc.name, tc.kind)), ""
 		if reply != nil {
 			got = dns.RcodeToString[reply.Rcode]
 			for _, r := range reply.Answer {
@@ -91,7 +91,7 @@ func TestStart(t *testing.T) {
 	machine.Do(func() error { return networktest.End{Name: "eth0", Address: "fd07::2/64"}.Up() })
 	var s io.Closer
 	server.Do(func() (err error) {
-		s, err = Start(func() layout.Network { return network })
+		s, err = Start(func() layout.Network { return network }, noNetworks)
 		return err
 	})
 	ask := func(from *networktest.Host, protocol, at string, timeout time.Duration) error {
@@ -141,7 +141,7 @@ func TestBounds(t *testing.T) {
 				<-released
 			}
 			return shop
-		})
+		}, noNetworks)
 		return err
 	})
 	dial := func(protocol string) *dns.Conn {
@@ -178,3 +178,5 @@ func TestBounds(t *testing.T) {
 		t.Error("a pending query blocked Close")
 	}
 }
+
+func noNetworks() []layout.Network { return nil }

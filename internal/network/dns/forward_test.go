@@ -21,7 +21,7 @@ func TestLargeQueryIsNotParsed(t *testing.T) {
 	shop.Subnets = shop.Subnets[:1]
 	var s io.Closer
 	server.Do(func() (err error) {
-		s, err = Start(func() layout.Network { return shop })
+		s, err = Start(func() layout.Network { return shop }, noNetworks)
 		return err
 	})
 	defer s.Close()

@@ -68,15 +68,20 @@ func hasOwnResolvers(n layout.Network, client net.Addr) bool { return memberAt(n
 
 // memberAt returns the interface that has the client's address, or the zero value.
 func memberAt(n layout.Network, client net.Addr) layout.Member {
-	if c, ok := client.(interface{ AddrPort() netip.AddrPort }); ok {
-		ip := c.AddrPort().Addr().Unmap()
-		for m := range n.All() {
-			if slices.Contains(m.Addresses, ip) {
-				return m
-			}
+	ip := clientIP(client)
+	for m := range n.All() {
+		if slices.Contains(m.Addresses, ip) {
+			return m
 		}
 	}
 	return layout.Member{}
+}
+
+func clientIP(client net.Addr) netip.Addr {
+	if c, ok := client.(interface{ AddrPort() netip.AddrPort }); ok {
+		return c.AddrPort().Addr().Unmap()
+	}
+	return netip.Addr{}
 }
 
 // streamListener is a listener that closes each new connection that would exceed the TCP connection

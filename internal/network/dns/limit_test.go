@@ -20,7 +20,7 @@ func TestOneWorkloadCannotHoldAllConnections(t *testing.T) {
 	shop.Subnets = shop.Subnets[:1]
 	var s io.Closer
 	server.Do(func() (err error) {
-		s, err = Start(func() layout.Network { return shop })
+		s, err = Start(func() layout.Network { return shop }, noNetworks)
 		return err
 	})
 	defer s.Close()

@@ -14,6 +14,9 @@ import (
 // This file implements bridged networks. Machines are attached to a host bridge, which learns MAC
 // addresses like any switch.
 
+// IsDockerBridge reports whether name is that of a bridge that Docker has created.
+func IsDockerBridge(name string) bool { return dockerBridges.MatchString(name) }
+
 // dockerBridges matches the bridges that Docker creates and deletes dynamically.
 var dockerBridges = regexp.MustCompile(`^(docker0|br-[0-9a-f]{12})$`)
 
@@ -69,5 +72,8 @@ func (k *kernel) bridged(links map[string]netlink.Link, n layout.Network) error 
 	if err != nil || bridge.Type() != "bridge" {
 		return fmt.Errorf("bridge %s not found on this host", n.LAN)
 	}
-	return k.attachTaps(links, bridge, n, bridge.Attrs().MTU, func(netlink.Link) error { return nil })
+	if err := k.attachTaps(links, bridge, n, bridge.Attrs().MTU, func(netlink.Link) error { return nil }); err != nil {
+		return err
+	}
+	return k.addTrunkVLANs(links, bridge, n)
 }

@@ -278,6 +278,7 @@ func (f *Fabric) configure(networks []layout.Network, resync bool) {
 		}
 	}
 	f.errs.add(allNetworksKey, f.opts.Protect(networks))
+	f.errs.add(divertKey, f.kernel.syncDivert(networks))
 	if f.errs[allNetworksKey] == nil {
 		f.errs.add(floatingIPsKey, f.syncFloatingIPs(networks))
 	}

@@ -33,6 +33,8 @@ type kernel struct {
 	synced map[string]layout.Network
 	// rates caches the rate limit of each tap, by interface index.
 	rates map[int]uint64
+	// learning caches whether each tap of an overlay learns MAC addresses, by interface index.
+	learning map[int]bool
 	// announced holds recently acquired floating IPs with pending announcements. See floatingip.go.
 	announced map[netip.Addr]announcement
 	// claimed maps each floating IP whose guest exists on this host to the address's bridge.
@@ -41,7 +43,7 @@ type kernel struct {
 
 func newKernel(h *netlink.Handle, address, serverID string) *kernel {
 	return &kernel{
-		handle: h, local: net.ParseIP(address), serverID: serverID, mark: layout.Mark(serverID),
+		handle: h, local: net.ParseIP(address), serverID: serverID, mark: layout.Mark(serverID), learning: map[int]bool{},
 		installed: map[int]map[entry]struct{}{}, synced: map[string]layout.Network{}, rates: map[int]uint64{}, announced: map[netip.Addr]announcement{},
 	}
 }
@@ -80,6 +82,7 @@ func (k *kernel) clearCache() {
 	clear(k.installed)
 	clear(k.synced)
 	clear(k.rates)
+	clear(k.learning)
 }
 
 // links returns the devices that this server has created, and all taps, by name.
@@ -156,12 +159,15 @@ func (k *kernel) network(links map[string]netlink.Link, n layout.Network) error 
 	if links[n.Tunnel()], err = k.tunnel(links, bridge, n); err != nil {
 		return fmt.Errorf("tunnel %s: %w", n.Tunnel(), err)
 	}
-	if err := setLocked(links[n.Tunnel()], !routedThroughTunnel(n)); err != nil {
+	if err := setLocked(links[n.Tunnel()], !routedThroughTunnel(n) && !n.Learning); err != nil {
 		return err
 	}
 	if err := k.attachTaps(links, bridge, n, n.MTU(), func(tap netlink.Link) error {
-		return errors.Join(k.handle.LinkSetLearning(tap, false), k.handle.LinkSetFlood(tap, false))
+		return k.setLearning(tap, false)
 	}); err != nil {
+		return err
+	}
+	if err := k.syncLearning(links, n); err != nil {
 		return err
 	}
 	return k.syncEntries(links, n)
@@ -216,6 +222,11 @@ func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) 
 		}
 		l = b
 	}
+	if l.Attrs().MTU != n.MTU() {
+		if err := k.handle.LinkSetMTU(l, n.MTU()); err != nil {
+			return nil, fmt.Errorf("set MTU: %w", err)
+		}
+	}
 	if err := enableIPv6(n); err != nil {
 		return nil, err
 	}
@@ -247,15 +258,15 @@ func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) 
 }
 
 // tunnel creates a network's VXLAN device. ARP and NDP requests are not sent through it, because
-// the bridge answers them.
+// the bridge answers them. A learning network is the exception: it needs gratuitous ARP to arrive.
 func (k *kernel) tunnel(links map[string]netlink.Link, bridge netlink.Link, n layout.Network) (netlink.Link, error) {
 	v, err := k.vxlan(links, n)
 	if err != nil {
 		return nil, err
 	}
 	l := links[n.Tunnel()]
-	// The server's address may have changed.
-	if old, ok := l.(*netlink.Vxlan); ok && (!old.SrcAddr.Equal(v.SrcAddr) || old.VtepDevIndex != v.VtepDevIndex) {
+	// The server's address or the network's settings may have changed.
+	if old, ok := l.(*netlink.Vxlan); ok && (!old.SrcAddr.Equal(v.SrcAddr) || old.VtepDevIndex != v.VtepDevIndex || old.Learning != v.Learning || old.MTU != v.MTU) {
 		if err := k.handle.LinkDel(l); err != nil {
 			return nil, err
 		}
@@ -270,7 +281,7 @@ func (k *kernel) tunnel(links map[string]netlink.Link, bridge netlink.Link, n la
 	if l.Attrs().MasterIndex == bridge.Attrs().Index {
 		return l, nil
 	}
-	return l, errors.Join(k.handle.LinkSetMaster(l, bridge), k.handle.LinkSetLearning(l, false), k.handle.LinkSetFlood(l, false), k.handle.LinkSetBrNeighSuppress(l, true))
+	return l, errors.Join(k.handle.LinkSetMaster(l, bridge), k.setLearning(l, n.Learning), k.handle.LinkSetBrNeighSuppress(l, !n.Learning))
 }
 
 // attachTaps attaches the guests' devices to their network's bridge. It calls the given callback
@@ -340,7 +351,11 @@ func (k *kernel) addEntries(l netlink.Link, wanted map[entry]struct{}) error {
 		k.installed[index] = has
 	}
 	for _, e := range missing(wanted, has) {
-		if err := k.handle.NeighSet(e.neigh(index)); err != nil {
+		add := k.handle.NeighSet
+		if e.mac == floodMAC { // There is one such entry per server.
+			add = k.handle.NeighAppend
+		}
+		if err := add(e.neigh(index)); err != nil {
 			return fmt.Errorf("add FDB or neighbour entry for %s on %s: %w", e.mac, e.device, err)
 		}
 		has[e] = struct{}{}
@@ -379,7 +394,8 @@ func (e entry) neigh(index int) *netlink.Neigh {
 	n := &netlink.Neigh{LinkIndex: index, Family: unix.AF_BRIDGE, HardwareAddr: mac, IP: e.ip.AsSlice()}
 	switch e.kind {
 	case portEntry:
-		n.Flags, n.State = netlink.NTF_MASTER, netlink.NUD_NOARP // PERMANENT would make it a local address of the bridge
+		// Without the sticky flag, a late frame on a learning port would move the entry.
+		n.Flags, n.State = netlink.NTF_MASTER|netlink.NTF_STICKY, netlink.NUD_NOARP // PERMANENT would make it a local address of the bridge
 	case tunnelEntry:
 		n.Flags, n.State = netlink.NTF_SELF, netlink.NUD_PERMANENT
 	case neighbourEntry:
@@ -405,7 +421,7 @@ func (k *kernel) readEntries(l netlink.Link) (map[entry]struct{}, error) {
 			switch {
 			case family != unix.AF_BRIDGE && n.State == netlink.NUD_PERMANENT:
 				e.kind, e.ip = neighbourEntry, ip.Unmap()
-			case family == unix.AF_BRIDGE && n.Flags&netlink.NTF_SELF != 0 && ip.IsValid():
+			case family == unix.AF_BRIDGE && n.Flags&netlink.NTF_SELF != 0 && ip.IsValid() && n.State&netlink.NUD_PERMANENT != 0:
 				e.kind, e.ip = tunnelEntry, ip.Unmap()
 			case family == unix.AF_BRIDGE && n.Flags&netlink.NTF_SELF == 0 && n.State == netlink.NUD_NOARP:
 				e.kind = portEntry

@@ -36,6 +36,9 @@ const (
 	neighbourEntry
 )
 
+// floodMAC is the address of the VXLAN FDB entries for frames that match no other entry.
+const floodMAC = "00:00:00:00:00:00"
+
 // entries returns the FDB and neighbour entries for the given interfaces of a network, by device
 // name.
 func entries(n layout.Network, members iter.Seq[layout.Member]) map[string]map[entry]struct{} {
@@ -45,6 +48,9 @@ func entries(n layout.Network, members iter.Seq[layout.Member]) map[string]map[e
 			all[e.device] = map[entry]struct{}{}
 		}
 		all[e.device][e] = struct{}{}
+	}
+	for _, endpoint := range n.FloodTo {
+		add(entry{kind: tunnelEntry, device: n.Tunnel(), mac: floodMAC, ip: endpoint})
 	}
 	for m := range members {
 		switch {
@@ -90,6 +96,8 @@ const (
 	allNetworksKey = ""
 	// floatingIPsKey is the key for floating IP failures, which do not keep machines from running.
 	floatingIPsKey = "addresses"
+	// divertKey is the key for failures of syncDivert, which do not keep machines from running.
+	divertKey = "divert"
 )
 
 func (t networkErrors) add(of string, err error) {

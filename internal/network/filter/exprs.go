@@ -57,6 +57,8 @@ const (
 	ip6 = unix.ETH_P_IPV6
 )
 
+func jump(chain string) exprs { return exprs{&expr.Verdict{Kind: expr.VerdictJump, Chain: chain}} }
+
 func equals(value []byte) *expr.Cmp { return &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: value} }
 
 // not negates the last condition.

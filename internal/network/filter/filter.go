@@ -54,6 +54,7 @@ func Apply(networks []layout.Network) error {
 	}
 	if len(networks) == 0 {
 		removeConntrackLimit(c)
+		deleteTable(c, portsTable())
 	}
 	if err := firewall(c, networks); err != nil {
 		return fmt.Errorf("filter: build firewall rules: %w", err)
@@ -68,7 +69,7 @@ func Apply(networks []layout.Network) error {
 		if err != nil {
 			return fmt.Errorf("filter: build nftables rules: %w", err)
 		}
-		dropForgedFrames(c, table[nftables.TableFamilyBridge])
+		dropForgedFrames(c, table[nftables.TableFamilyBridge], networks)
 		protectHost(c, table[nftables.TableFamilyIPv4], networks)
 		if slices.ContainsFunc(networks, layout.Network.HasIPv6) { // Add IPv6 rules only when needed, because this host may have IPv6 disabled.
 			protectHost(c, table[nftables.TableFamilyIPv6], networks)
@@ -83,6 +84,9 @@ func Apply(networks []layout.Network) error {
 	if len(networks) > 0 {
 		if err := limitConntrack(); err != nil {
 			return fmt.Errorf("filter: limit tracked connections: %w", err)
+		}
+		if err := markPortTraffic(c); err != nil {
+			return fmt.Errorf("filter: mark the traffic of published ports: %w", err)
 		}
 	}
 	return nil
@@ -148,6 +152,7 @@ var (
 // antiSpoof restricts machines to their own addresses in Ethernet, ARP and IP, and prevents them
 // from acting as routers or DHCP servers.
 func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
+	countSpoofed(c, t, networks)
 	own := &nftables.Set{
 		Table: t, Name: "own", Concatenation: true,
 		KeyType: nftables.MustConcatSetType(nftables.TypeIFName, nftables.TypeEtherAddr, nftables.TypeIPAddr),
@@ -196,19 +201,23 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 			}
 		}
 	}
+	if err := exceptionRules(spoken, networks); err != nil {
+		return err
+	}
+	spoken.add(dropTagged()...)
 	spoken.add(
 		// On a bridged network a machine is an ordinary host, except that it is not allowed to send
 		// to the servers' VXLAN ports.
 		join(host, protocol(udp), tunnelPorts(), drop),
 		join(host, accept),
-		join(protocol(udp), port(68), drop),
-		join(protocol(udp), port(546), drop),
+		join(protocol(udp), port(68), spoofed),
+		join(protocol(udp), port(546), spoofed),
 		join(etherType(ip6), six),
 		// QEMU uses RARP to announce a migrated machine to the physical switches.
 		join(etherType(unix.ETH_P_RARP), tupleIn(own, sourceMAC, rarpSenderIP), tupleIn(own, rarpSenderMAC, rarpSenderIP), accept),
 		join(etherType(ip4), ownsAddress(own, linkHeader, 6, 12), accept),
 		join(etherType(0x0806), ownsAddress(own, linkHeader, 6, 14), ownsAddress(own, networkHeader, 8, 14), accept),
-		drop,
+		spoofed,
 	)
 	// On a bridged network whose addresses Argon manages, DHCP requests are answered on the
 	// machine's tap device and must not reach any other DHCP server. The requests are dropped only
@@ -216,7 +225,7 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 	for name, hook := range map[string]*nftables.ChainHook{"asked": nftables.ChainHookForward, "askedhere": nftables.ChainHookInput} {
 		rules{c, t, c.AddChain(&nftables.Chain{
 			Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: &priority,
-		})}.add(join(nicIn(asking), etherType(0x0800), protocol(udp), port(67), drop))
+		})}.add(join(nicIn(asking), frameType(ip4), protocol(udp), port(67), drop))
 	}
 	return nil
 }
@@ -283,7 +292,7 @@ func subnets(n layout.Network, t *nftables.Table) (list []netip.Prefix) {
 }
 
 // protectHost blocks machines from this host's services, except for DHCP and DNS on their own
-// gateway.
+// gateway, and for published ports.
 func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	host := rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: "host", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookInput, Priority: nftables.ChainPriorityFilter,
@@ -293,12 +302,16 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 		join(established(), accept),
 		join(protocol(icmp), accept),
 		join(protocol(icmp6), accept),
+		join(marked(layout.MarkDiverted), accept),
 	)
 	for _, n := range networks {
 		if n.LAN != "" {
 			continue // a bridged network has no gateway services
 		}
 		bridge := from(n.Bridge() + "\x00")
+		if !n.Isolated {
+			host.add(join(bridge, marked(layout.MarkPublished), accept))
+		}
 		for _, p := range subnets(n, t) {
 			gateway := destination(ipam.Gateway(p))
 			host.add(join(bridge, protocol(udp), port(53), gateway, accept), join(bridge, protocol(tcp), port(53), gateway, accept))

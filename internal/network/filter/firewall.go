@@ -261,14 +261,18 @@ func (s *setBuilder) names(taps []string) *nftables.Set {
 }
 
 func (s *setBuilder) spans(kind nftables.SetDatatype, list []span) *nftables.Set {
-	var elements []nftables.SetElement
+	return s.add(&nftables.Set{Anonymous: true, Constant: true, Interval: true, KeyType: kind}, intervals(list))
+}
+
+// intervals converts disjoint spans to the elements of an interval set.
+func intervals(list []span) (elements []nftables.SetElement) {
 	for _, one := range list {
 		elements = append(elements, nftables.SetElement{Key: one.first})
 		if end := nextValue(one.last); end != nil {
 			elements = append(elements, nftables.SetElement{Key: end, IntervalEnd: true})
 		}
 	}
-	return s.add(&nftables.Set{Anonymous: true, Constant: true, Interval: true, KeyType: kind}, elements)
+	return elements
 }
 
 // addressIn matches if the address at the given offset is in list.

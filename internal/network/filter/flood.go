@@ -47,7 +47,7 @@ func floodRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network, 
 			}
 		}
 	}
-	limitDNS := exprs{&expr.Verdict{Kind: expr.VerdictJump, Chain: dns.chain.Name}}
+	limitDNS := jump(dns.chain.Name)
 	return []exprs{
 		join(etherType(unix.ETH_P_ARP), tooManyARP, drop),
 		join(protocol(icmp6), icmp6Type(neighbourSolicitation), tooManyARP, drop),

@@ -59,40 +59,49 @@ func antiSpoof6(c *nftables.Conn, t *nftables.Table, networks []layout.Network) 
 	if err := errors.Join(c.AddSet(own, addresses), c.AddSet(nics, speakers)); err != nil {
 		return nil, err
 	}
-	chain := c.AddChain(&nftables.Chain{Table: t, Name: "spoken6"})
-	r, discovery := rules{c, t, chain}, protocol(icmp6)
-	r.add(
-		join(addressIs(ipam.LinkLocalGateway, source6), drop),
-		join(not(discovery), tupleIn(own, sourceMAC, source6), accept),
-		join(not(tupleIn(nics, sourceMAC)), drop),
+	r := rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: "spoken6"})}
+	r.add(ipv6Rules(sender{
+		hasIP:  func(at packetField) exprs { return tupleIn(own, sourceMAC, at) },
+		hasMAC: func(at packetField) exprs { return tupleIn(nics, at) },
+	})...)
+	return jump(r.chain.Name), nil
+}
+
+// sender holds conditions that match if a packet field has an address that the sender may use.
+type sender struct{ hasIP, hasMAC func(at packetField) exprs }
+
+// ipv6Rules returns rules that give every IPv6 packet a verdict.
+func ipv6Rules(s sender) []exprs {
+	discovery := protocol(icmp6)
+	return slices.Concat([]exprs{
+		join(addressIs(ipam.LinkLocalGateway, source6), spoofed),
+		join(not(discovery), s.hasIP(source6), accept),
+		join(not(s.hasMAC(sourceMAC)), drop), // not counted, because guests also send IPv6 in an IPv4 network
 		join(not(discovery), linkLocal(source6), accept),
-		join(not(discovery), drop),
-		join(icmp6Type(routerAdvertisement), drop),
-		join(icmp6Type(redirect), drop),
-	)
-	r.add(ndpRules(own, nics)...)
-	r.add(
-		join(discovery, tupleIn(own, sourceMAC, source6), accept),
+		join(not(discovery), spoofed),
+		join(icmp6Type(routerAdvertisement), spoofed),
+		join(icmp6Type(redirect), spoofed),
+	}, ndpRules(s), []exprs{
+		join(discovery, s.hasIP(source6), accept),
 		join(discovery, linkLocal(source6), accept),
 		join(discovery, addressIs(netip.IPv6Unspecified(), source6), accept), // a host without an address yet
-		drop,
-	)
-	return exprs{&expr.Verdict{Kind: expr.VerdictJump, Chain: chain.Name}}, nil
+		spoofed,
+	})
 }
 
 // ndpRules returns rules that drop spoofed neighbour discovery messages.
-func ndpRules(own, nics *nftables.Set) (list []exprs) {
+func ndpRules(s sender) (list []exprs) {
 	// The message must not be fragmented or follow extension headers (RFC 6980).
 	for _, kind := range []byte{neighbourSolicitation, neighbourAdvertisement} {
-		list = append(list, join(icmp6Type(kind), not(nextHeader(icmp6)), drop))
+		list = append(list, join(icmp6Type(kind), not(nextHeader(icmp6)), spoofed))
 	}
 	// A neighbour solicitation from the unspecified address is a duplicate address detection probe
 	// (RFC 4862). With it, the sender claims the target address as its own.
 	wants := join(icmp6Type(neighbourSolicitation), addressIs(netip.IPv6Unspecified(), source6))
 	for _, takes := range []exprs{icmp6Type(neighbourAdvertisement), wants} {
 		list = append(list,
-			join(takes, addressIs(ipam.LinkLocalGateway, ndpTarget), drop),
-			join(takes, not(linkLocal(ndpTarget)), not(tupleIn(own, sourceMAC, ndpTarget)), drop))
+			join(takes, addressIs(ipam.LinkLocalGateway, ndpTarget), spoofed),
+			join(takes, not(linkLocal(ndpTarget)), not(s.hasIP(ndpTarget)), spoofed))
 	}
 	list = append(list, join(wants, accept))
 	// Allow only one option, the sender's link-layer address. Further options could hide another
@@ -101,9 +110,9 @@ func ndpRules(own, nics *nftables.Set) (list []exprs) {
 		const bare, whole = 24, 32
 		kind := icmp6Type(one.kind)
 		list = append(list,
-			join(kind, payloadLonger(whole), drop),
-			join(kind, payloadLonger(bare), exprs{ndpOption.load(1)}, not(exprs{equals([]byte{one.option, 1})}), drop),
-			join(kind, payloadLonger(bare), not(tupleIn(nics, ndpOptionMAC)), drop))
+			join(kind, payloadLonger(whole), spoofed),
+			join(kind, payloadLonger(bare), exprs{ndpOption.load(1)}, not(exprs{equals([]byte{one.option, 1})}), spoofed),
+			join(kind, payloadLonger(bare), not(s.hasMAC(ndpOptionMAC)), spoofed))
 	}
 	return list
 }

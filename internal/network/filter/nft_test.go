@@ -3,13 +3,10 @@ package filter
 import (
 	"bytes"
 	"encoding/json"
-	"net"
 	"net/netip"
 	"os/exec"
 	"testing"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
@@ -34,9 +31,9 @@ func everyFeature() []layout.Network {
 	inside := []netip.Addr{addr(webAddress), addr("fd07::2")}
 	servers := []netip.Addr{addr("192.0.2.2"), addr("2001:db8::2")}
 	overlay := layout.Network{
-		Number: 1, NAT: true, Subnets: prefixes("10.7.0.0/24", "fd07::/64"), Servers: servers,
+		Number: 1, NAT: true, Learning: true, Subnets: prefixes("10.7.0.0/24", "fd07::/64"), Servers: servers,
 		Underlay: layout.Underlay{Local: addr("192.0.2.1"), Addresses: servers, Ports: []uint16{7440, 7441}},
-		Members:  []layout.Member{{MAC: mac, Addresses: inside, Tap: tap, Local: true, Rate: 1 << 20}},
+		Members:  []layout.Member{{MAC: mac, Addresses: inside, Tap: tap, Local: true, Rate: 1 << 20, Exceptions: &layout.Exceptions{IPs: prefixes("10.9.0.0/24", "::/0")}}},
 		FloatingIPs: []layout.FloatingIP{
 			{IP: addr("192.0.2.50"), Bridge: "br0", To: inside[0], Tap: tap},
 			{IP: addr("192.0.2.51"), Bridge: "br0", To: inside[0], Tap: tap, Ports: []layout.FloatingIPPort{{Number: 80}}},
@@ -55,7 +52,7 @@ func everyFeature() []layout.Network {
 	return []layout.Network{
 		overlay,
 		{Number: 2, Isolated: true, Subnets: prefixes("10.8.0.0/24"), Encrypted: true, Peers: []layout.Peer{{Inner: layout.InnerAddress("s2")}}},
-		{Number: 3, LAN: "br0", Members: []layout.Member{{MAC: mac, Tap: tap2, Local: true}}},
+		{Number: 3, LAN: "br0", Members: []layout.Member{{MAC: mac, Tap: tap2, Local: true, Exceptions: &layout.Exceptions{VLANs: []uint32{7}}}}},
 	}
 }
 
@@ -95,18 +92,7 @@ func TestRARP(t *testing.T) {
 	announce := func(source, sender, ip, tag string) (heard func() bool) {
 		heard = w.db.Capture("eth0", []byte(tag))
 		frame := "\xff\xff\xff\xff\xff\xff" + source + "\x80\x35\x00\x01\x08\x00\x06\x04\x00\x03" + sender + ip + sender + ip + tag
-		w.machine.Do(func() error {
-			eth0, err := net.InterfaceByName("eth0")
-			if err != nil {
-				return err
-			}
-			fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
-			if err != nil {
-				return err
-			}
-			defer unix.Close(fd)
-			return unix.Sendto(fd, []byte(frame), 0, &unix.SockaddrLinklayer{Ifindex: eth0.Index})
-		})
+		sendFrame(w.machine, frame)
 		return heard
 	}
 	const noIP = "\x00\x00\x00\x00"

@@ -44,11 +44,18 @@ func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 // dropForgedFrames adds rules that drop forged frames arriving from a VXLAN device. Servers tunnel
 // only unicast frames addressed to a workload, so any broadcast frame, multicast frame or frame for
 // the gateway must be forged. With these rules, an attacker can inject a frame only by knowing a
-// workload's MAC address.
-func dropForgedFrames(c *nftables.Conn, t *nftables.Table) {
+// workload's MAC address. A learning network also tunnels the multicast frames of its workloads.
+func dropForgedFrames(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	groupBit := []byte{1, 0, 0, 0, 0, 0}
 	multicast := join(masked(linkHeader, 0, groupBit), exprs{equals(groupBit)})
-	bridgeChain(c, t, "from_vxlan", nftables.ChainHookPrerouting).add(join(from(vxlans), multicast, drop))
+	in, out := bridgeChain(c, t, "from_vxlan", nftables.ChainHookPrerouting), bridgeChain(c, t, "from_host_to_vxlan", nftables.ChainHookOutput)
+	for _, n := range networks {
+		if n.Learning || n.VLAN != 0 { // The uplink of a VLAN is named like a VXLAN device.
+			in.add(join(from(n.Tunnel()+"\x00"), accept))
+			out.add(join(to(n.Tunnel()+"\x00"), multicast, drop)) // Every server has its own gateway.
+		}
+	}
+	in.add(join(from(vxlans), multicast, drop))
 	bridgeChain(c, t, "from_vxlan_to_host", nftables.ChainHookInput).add(join(from(vxlans), drop))
 }
 

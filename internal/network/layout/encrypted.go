@@ -23,13 +23,20 @@ const (
 	InnerPort = 7446
 )
 
-// EncryptedMTU is the MTU of encrypted networks. It is reduced by WireGuard's overhead, so that an
+// EncryptedMTU is the default MTU of encrypted networks. It is reduced by WireGuard's overhead, so that an
 // encrypted network does not require a larger MTU on the links between servers.
 const EncryptedMTU = MTU - 80
 
-// InnerMTU is the MTU of the WireGuard device. It is large enough for an encrypted network's
+// InnerMTU is the minimum MTU of the WireGuard device. It is large enough for an encrypted network's
 // packets after they are encapsulated in VXLAN over IPv6.
-const InnerMTU = EncryptedMTU + 70
+const InnerMTU = EncryptedMTU + ipv6Header + vxlanHeaders
+
+// The sizes of the headers that tunnels add to a packet, in bytes.
+const (
+	ipv4Header, ipv6Header = 20, 40
+	vxlanHeaders           = 8 + 8 + 14 // UDP, VXLAN and the inner Ethernet header
+	wireGuardHeaders       = 8 + 32     // UDP and WireGuard
+)
 
 // Inner is the IPv6 prefix of the addresses that servers use inside the WireGuard tunnel.
 var Inner = netip.MustParsePrefix("fd61:7267:6f6e::/48")
@@ -46,9 +53,38 @@ type Peer struct {
 // MTU returns the MTU of the network's machines.
 func (n Network) MTU() int {
 	if n.Encrypted {
-		return EncryptedMTU
+		return cmp.Or(n.CustomMTU, EncryptedMTU)
 	}
-	return MTU
+	return cmp.Or(n.CustomMTU, MTU)
+}
+
+// OverlayMTU returns the MTU of an overlay's machines.
+func OverlayMTU(o *argonv1.Overlay) int {
+	return Network{Encrypted: o.GetEncrypted(), CustomMTU: int(o.GetMtu())}.MTU()
+}
+
+// WireGuardMTU returns the MTU that the WireGuard device needs for the networks.
+func WireGuardMTU(networks []Network) int {
+	mtu := InnerMTU
+	for _, n := range networks {
+		if n.Encrypted {
+			mtu = max(mtu, n.MTU()+ipv6Header+vxlanHeaders)
+		}
+	}
+	return mtu
+}
+
+// TunnelOverhead returns the number of bytes that a server with the given address adds to an
+// overlay's packets.
+func TunnelOverhead(o *argonv1.Overlay, server netip.Addr) int {
+	size := ipv4Header + vxlanHeaders
+	if server.Is6() {
+		size = ipv6Header + vxlanHeaders
+	}
+	if o.GetEncrypted() {
+		size += ipv6Header + wireGuardHeaders
+	}
+	return size
 }
 
 // InnerAddress returns a server's address inside the WireGuard tunnel. The address is derived from

@@ -27,7 +27,7 @@ const Prefix = "argon"
 // Port is the UDP port of the VXLAN tunnels between servers.
 const Port = 7444
 
-// MTU is the MTU of machine networks. It leaves enough headroom for tunnel overhead, even over
+// MTU is the default MTU of machine networks. It leaves enough headroom for tunnel overhead, even over
 // IPv6, on 1500-byte links and on the links of most cloud providers.
 const MTU = 1400
 
@@ -56,6 +56,13 @@ type Network struct {
 	// other servers.
 	Encrypted bool
 	Peers     []Peer
+	// CustomMTU overrides the default MTU unless it is zero.
+	CustomMTU int
+	// Learning is true for an overlay in which addresses can move without the catalog's knowledge,
+	// because a NIC has extra addresses. Such a network behaves like a switch: it learns MAC addresses,
+	// and floods other frames to the tunnel endpoints in FloodTo.
+	Learning bool
+	FloodTo  []netip.Addr
 	// Members holds the network's machine interfaces on all servers. The interfaces with a device
 	// on this server come first, followed by all others. Each of the two groups is sorted by MAC
 	// address.
@@ -84,6 +91,14 @@ type Member struct {
 	App       string
 	MAC       string
 	Addresses []netip.Addr
+	// Aliases holds additional DNS names. HideIPv6 is true if DNS omits the IPv6 address of a
+	// dual-stack interface.
+	Aliases  []string `json:",omitempty"`
+	HideIPv6 bool     `json:",omitempty"`
+	// Exceptions relaxes anti-spoofing. It is nil for most interfaces, and if Tap is empty.
+	Exceptions *Exceptions `json:"-"`
+	// PreserveClientIP is true if a published port of a machine on this server has that option.
+	PreserveClientIP bool `json:"-"`
 	// Tap is the interface's device on this server, or empty. Local is true if the machine is
 	// assigned to this server. While a machine is migrating to this server, Tap is already set but
 	// Local is still false.
@@ -132,6 +147,9 @@ func (n Network) WithoutIPv6() Network {
 	n.Members, n.Updates = without(n.Members), without(n.Updates)
 	return n
 }
+
+// IsOwnDevice reports whether name is that of a device that carries only the traffic of workloads.
+func IsOwnDevice(name string) bool { return strings.HasPrefix(name, Prefix) && !IsNICBridge(name) }
 
 // IsTap reports whether name is that of a machine's tap device.
 func IsTap(name string) bool { return strings.HasPrefix(name, tapPrefix) }
@@ -210,7 +228,7 @@ func network(st *catalog.State, serverID string, n *argonv1.Network) Network {
 	is := Network{
 		ID: n.GetMeta().GetId(), Name: n.GetMeta().GetName(), Number: n.GetVni(), LAN: lanDevice(n), VLAN: n.GetSpec().GetBridged().GetVlan(), Subnets: record.Subnets(n),
 		Isolated: o.GetIsolated(), NAT: o != nil && !o.GetNoNat() && !o.GetIsolated(),
-		Encrypted: o.GetEncrypted(), Peers: peers(st, serverID, n),
+		Encrypted: o.GetEncrypted(), Peers: peers(st, serverID, n), CustomMTU: int(o.GetMtu()), Learning: learns(st, n),
 	}
 	is.Router, _ = netip.ParseAddr(n.GetSpec().GetBridged().GetGateway())
 	for m := range st.MachinesIn(is.ID) {
@@ -227,6 +245,9 @@ func network(st *catalog.State, serverID string, n *argonv1.Network) Network {
 		}
 		return cmp.Compare(a.MAC, b.MAC)
 	})
+	if is.Learning {
+		is.FloodTo = endpoints(is.Members)
+	}
 	is.Rules = rules(st, serverID, is.ID)
 	return is
 }
@@ -252,10 +273,11 @@ func addresses(i *argonv1.NetworkInterface) (list []netip.Addr) {
 
 func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.NetworkInterface) Member {
 	is := Member{Machine: m.GetMeta().GetName(), App: m.GetInstanceOf().GetApp(), MAC: i.GetMac(), Addresses: addresses(i), Rate: m.GetSpec().GetLimits().GetNetworkBytesPerSecond()}
+	is.Aliases, is.HideIPv6 = i.GetAliases(), is.App != "" && !i.GetDnsIpv6()
 	on := m.GetAssignment().GetServerId()
 	if onServer(m, serverID) {
 		is.OwnResolvers = len(m.GetSpec().GetContainer().GetDnsServers()) > 0
-		is.MachineID = m.GetMeta().GetId()
+		is.MachineID, is.Exceptions, is.PreserveClientIP = m.GetMeta().GetId(), exceptions(i), preservesClientIP(m)
 		is.Tap, is.BootURL = TapName(m.GetMeta().GetId(), i.GetMac()), m.GetSpec().GetBootUrl()
 	}
 	is.Withdrawn = m.GetInstanceOf().GetWithdrawn() != nil
@@ -263,4 +285,8 @@ func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.N
 		is.Endpoint = tunnelEndpoint(st, i.GetNetworkId(), serverID, on)
 	}
 	return is
+}
+
+func preservesClientIP(m *argonv1.Machine) bool {
+	return slices.ContainsFunc(m.GetSpec().GetPorts(), (*argonv1.PublishedPort).GetPreserveClientIp)
 }

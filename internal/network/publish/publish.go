@@ -129,8 +129,9 @@ func Publications(st *catalog.State) []network.Publication {
 	for m := range st.MachinesPublished() {
 		for _, p := range m.GetSpec().GetPorts() {
 			all = append(all, network.Publication{
-				Port:      uint16(p.GetClusterPort()),
-				Target:    network.Target{MachineID: m.GetMeta().GetId(), GuestPort: uint16(p.GetGuestPort()), UDP: p.GetUdp()},
+				Port:    uint16(p.GetClusterPort()),
+				Target:  network.Target{MachineID: m.GetMeta().GetId(), GuestPort: uint16(p.GetGuestPort()), UDP: p.GetUdp()},
+				Address: record.PortAddress(p), PreserveClientIP: p.GetPreserveClientIp(),
 				Machine:   m.GetMeta().GetName(),
 				Project:   m.GetMeta().GetProject(),
 				ServerID:  m.GetAssignment().GetServerId(),
@@ -158,6 +159,8 @@ type Closed struct {
 
 	mu    sync.Mutex
 	ports map[string]*argonv1.ClosedPort // keyed by record.FormatPort
+	// failures counts the addresses on which each port cannot be opened.
+	failures map[string]int
 	// changed is signalled when ports changes.
 	changed chan struct{}
 }
@@ -165,7 +168,7 @@ type Closed struct {
 // NewClosed returns an empty list of ports that cannot be opened. The server callback returns this
 // server's name.
 func NewClosed(server func() string, events *catalog.EventQueue) *Closed {
-	return &Closed{server: server, events: events, ports: map[string]*argonv1.ClosedPort{}, changed: make(chan struct{}, 1)}
+	return &Closed{server: server, events: events, failures: map[string]int{}, ports: map[string]*argonv1.ClosedPort{}, changed: make(chan struct{}, 1)}
 }
 
 // Changed returns a channel that is signalled when the list changes.
@@ -174,7 +177,9 @@ func (c *Closed) Changed() <-chan struct{} { return c.changed }
 // Busy records that a published port cannot be opened on this server. A nil err records that the
 // port is available again. In both cases Busy emits an event. It implements network.Options.Busy.
 func (c *Closed) Busy(p network.Publication, err error) {
-	c.update(p, err)
+	if !c.update(p, err) {
+		return
+	}
 	server := c.server()
 	e := &argonv1.Event{
 		Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "machine", SubjectId: p.Target.MachineID, SubjectName: p.Machine, Project: p.Project,
@@ -187,18 +192,28 @@ func (c *Closed) Busy(p network.Publication, err error) {
 	c.events.Put(e)
 }
 
-func (c *Closed) update(p network.Publication, err error) {
+// update reports whether the port has become blocked on its first address, or available on its last.
+func (c *Closed) update(p network.Publication, err error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	port := record.FormatPort(uint32(p.Port), p.Target.UDP)
-	delete(c.ports, port)
 	if err != nil {
+		if c.failures[port]++; c.failures[port] > 1 {
+			return false
+		}
 		c.ports[port] = &argonv1.ClosedPort{Port: uint32(p.Port), Udp: p.Target.UDP, MachineId: p.Target.MachineID, Reason: err.Error()}
+	} else {
+		if c.failures[port]--; c.failures[port] > 0 {
+			return false
+		}
+		delete(c.failures, port)
+		delete(c.ports, port)
 	}
 	select {
 	case c.changed <- struct{}{}:
 	default:
 	}
+	return true
 }
 
 // List returns the published ports that this server cannot open, in sorted order.

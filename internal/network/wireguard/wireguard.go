@@ -90,6 +90,9 @@ func (d *Device) Reconcile(networks []layout.Network) error {
 	if err == nil {
 		err = d.configure(key, peers(networks))
 	}
+	if err == nil { // This comes last, because userspace WireGuard sets the MTU while it starts.
+		err = netlink.LinkSetMTU(link, layout.WireGuardMTU(networks))
+	}
 	if err != nil {
 		return fmt.Errorf("configure WireGuard device %s: %w", d.name, err)
 	}
@@ -123,7 +126,7 @@ func (d *Device) link() (netlink.Link, error) {
 	return netlink.LinkByName(d.name)
 }
 
-// setUp sets the device's alias, MTU and address, and brings it up.
+// setUp sets the device's alias and address, and brings it up.
 func (d *Device) setUp(l netlink.Link) error {
 	// A host may disable IPv6 on all devices, but this device requires it.
 	off := "/proc/sys/net/ipv6/conf/" + d.name + "/disable_ipv6"
@@ -138,7 +141,6 @@ func (d *Device) setUp(l netlink.Link) error {
 	}
 	for _, step := range []func() error{
 		func() error { return netlink.LinkSetAlias(l, layout.Mark(d.opts.ServerID)+"encrypted networks") },
-		func() error { return netlink.LinkSetMTU(l, layout.InnerMTU) },
 		func() error { return netlink.AddrReplace(l, inner) },
 		func() error { return netlink.LinkSetUp(l) },
 	} {

@@ -29,11 +29,46 @@ export function parseLabels(text: string): Record<string, string> {
   return Object.fromEntries(lines(text).map((line) => match(line, /^([^=]+)=(.*)$/, "label", "KEY=VALUE")));
 }
 
+/** Returns the numbers in a range such as "10-12". */
+function expandRange(text: string): number[] {
+  const [first, last = first] = match(text, /^(\d{1,5})(?:-(\d{1,5}))?$/, "range", "FIRST[-LAST]");
+  if (Number(last) < Number(first)) throw new Error(`Invalid range "${text}" (want ascending numbers).`);
+  return Array.from({ length: Number(last) - Number(first) + 1 }, (_, i) => Number(first) + i);
+}
+
 export function parsePublishedPorts(text: string) {
-  return lines(text).map((line) => {
-    const [host, guest, udp] = match(line, /^(\d{1,5}):(\d{1,5})(\/udp)?$/, "port", "HOST_PORT:PORT[/udp]");
-    return { clusterPort: Number(host), guestPort: Number(guest), udp: Boolean(udp) };
+  return lines(text).flatMap((line) => {
+    const [ipv6, ipv4, host, guest, protocol, preserve] = match(
+      line,
+      /^(?:\[(.+)\]:|([\d.]+):)?([\d-]+):([\d-]+)(?:\/(tcp|udp))?(,preserve-client-ip)?$/,
+      "port",
+      "[IP:]HOST_PORT:PORT[/udp][,preserve-client-ip]",
+    );
+    const [from, to] = [expandRange(host), expandRange(guest)];
+    if (from.length !== to.length) throw new Error(`Invalid port "${line}" (want two ranges of the same length).`);
+    const options = { address: ipv6 || ipv4 || "", udp: protocol === "udp", preserveClientIp: Boolean(preserve) };
+    return from.map((clusterPort, i) => ({ clusterPort, guestPort: to[i], ...options }));
   });
+}
+
+/** Parses the options of --network, except for ip= and mac=. */
+export function parseNicOptions(text: string) {
+  const options = commaList(text).map((option) =>
+    match(
+      option,
+      /^(?:(alias|allow-ip|allow-mac|trunk)=(.+)|no-anti-spoofing)$/,
+      "option",
+      "alias=NAME, allow-ip=IP, allow-mac=MAC, trunk=VLAN or no-anti-spoofing",
+    ),
+  );
+  const values = (name: string) => options.filter(([key]) => key === name).map(([, value]) => value);
+  return {
+    aliases: values("alias"),
+    allowedIps: values("allow-ip"),
+    allowedMacs: values("allow-mac"),
+    trunkVlans: values("trunk").flatMap(expandRange),
+    noAntiSpoofing: commaList(text).includes("no-anti-spoofing"),
+  };
 }
 
 /** Returns the enum value with a name such as "low-ports", or the unspecified value for an empty name. */

@@ -161,6 +161,9 @@ func missingFeatureWarnings(s *argonv1.Server) (w []Warning) {
 	if why := s.GetAccelerationDetail(); why != "" {
 		w = append(w, About("no-kvm", s, record.Hintf("server %s has no KVM: its machines are emulated, slowly: %s", name, why)))
 	}
+	for _, c := range s.GetFirewallConflicts() {
+		w = append(w, About("host-firewall", s, record.Hint(record.DescribeFirewallConflict(s, c))))
+	}
 	if why := s.GetNoOutboundReason(); why != "" && !s.GetWitness() {
 		w = append(w, About("no-outbound-access", s, record.Hintf("machines on server %s have no outbound network access: loopback cannot be blocked for them: %s", name, why)))
 	}

@@ -2,6 +2,7 @@ package machineops
 
 import (
 	"cmp"
+	"net/netip"
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -15,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/network"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -59,7 +61,7 @@ func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
 	if len(ports) > ops.MaxPorts {
 		return ops.Invalidf("machine %s: too many published ports: %d (limit %d)", machine, len(ports), ops.MaxPorts)
 	}
-	seen := map[string]bool{}
+	seen := map[string][]netip.Addr{}
 	for _, p := range ports {
 		for _, n := range []uint32{p.GetClusterPort(), p.GetGuestPort()} {
 			if n < 1 || n > 65535 {
@@ -67,12 +69,32 @@ func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
 			}
 		}
 		port := record.FormatPort(p.GetClusterPort(), p.GetUdp())
-		if seen[port] {
+		bound := record.PortAddress(p)
+		if p.GetAddress() != "" && !validPortAddress(bound) {
+			return ops.Invalidf("machine %s: port %s: invalid address %.50q (want a server's IP address, 127.0.0.1, ::1, 0.0.0.0 or ::)", machine, port, p.GetAddress())
+		}
+		if slices.ContainsFunc(seen[port], func(a netip.Addr) bool { return network.Binds(a, bound) || network.Binds(bound, a) }) {
 			return ops.Invalidf("machine %s: port %s is published twice", machine, port)
 		}
-		seen[port] = true
+		seen[port] = append(seen[port], bound)
 	}
 	return nil
+}
+
+// validPortAddress reports whether a port may be bound to an address. The other loopback addresses
+// are reserved for user-mode networking.
+func validPortAddress(a netip.Addr) bool {
+	return a.Zone() == "" && (a.IsGlobalUnicast() || a.IsUnspecified() || a == netip.IPv6Loopback() || a.String() == "127.0.0.1")
+}
+
+// isServerAddress reports whether an address belongs to a server or is the console IP.
+func isServerAddress(st *catalog.State, a netip.Addr) bool {
+	for s := range st.Servers.Values() {
+		if slices.Contains(record.HostAddresses(s), a) {
+			return true
+		}
+	}
+	return a == consoleip.Of(st.Cluster)
 }
 
 // CheckPortsFree returns an error if another machine or Argon itself uses one of the ports. The
@@ -81,6 +103,9 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 	is := ops.Resource{Kind: "machine", Name: machine}
 	for _, p := range ports {
 		word := record.FormatPort(p.GetClusterPort(), p.GetUdp())
+		if a := record.PortAddress(p); a.IsGlobalUnicast() && !isServerAddress(st, a) {
+			return ops.Invalidf("%s: cannot publish port %s on %s: no server has that address", is, word, a)
+		}
 		if port := consoleip.ChallengePort(st.Cluster.GetSettings()); port != 0 && port == p.GetClusterPort() && !p.GetUdp() {
 			return ops.Errorf(ops.ReasonInUse, "%s: port %s is reserved for ACME challenges: publish another port", is, word)
 		}

@@ -107,7 +107,7 @@ func hotplugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 			return ops.Errorf(ops.ReasonRunning, "%s: published ports forward to the first NIC, which cannot change while the machine is running", is).
 				Suggest(ops.Remedy(ops.ActionStop, "machine", name))
 		case before != nil:
-			n.Mac = before.GetMac()
+			n.Mac, n.Addresses = before.GetMac(), before.GetAddresses()
 		case slices.Contains(busy, n.GetMac()):
 			return ops.Errorf(ops.ReasonRunning, "%s: the guest has not released the NIC with MAC address %s: use another MAC address for the new NIC, or stop the machine", is, n.GetMac())
 		}
@@ -120,7 +120,8 @@ func hotplugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 // is needed. An interface that is in no network is matched by position or by MAC address.
 func matchInterface(requested *argonv1.NetworkInterface, place int, had []*argonv1.NetworkInterface) *argonv1.NetworkInterface {
 	is := func(h *argonv1.NetworkInterface) bool {
-		return requested.GetNetworkId() == h.GetNetworkId() && slices.Equal(requested.GetAddresses(), h.GetAddresses()) &&
+		isNew := func(address string) bool { return !slices.Contains(h.GetAddresses(), address) }
+		return requested.GetNetworkId() == h.GetNetworkId() && !slices.ContainsFunc(requested.GetAddresses(), isNew) &&
 			(requested.GetMac() == "" || requested.GetMac() == h.GetMac())
 	}
 	if place < len(had) && is(had[place]) {

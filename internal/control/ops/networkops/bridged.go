@@ -168,7 +168,7 @@ func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is ops.Resource, 
 	if r := record.Range(n); r.Contains(a) {
 		return ops.Errorf(ops.ReasonInUse, "%s: network %s assigns the range %s to machines: choose another address", is, n.GetMeta().GetName(), r)
 	}
-	for m := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
+	for _, m := range addressUsers(st, n, a) {
 		return ops.Errorf(ops.ReasonInUse, "%s: %s has %s already: choose another address", is, ops.Describe(st, record.Noun(m), m), a)
 	}
 	lan := n.GetSpec().GetBridged()
@@ -275,6 +275,9 @@ func describeBridges(st *catalog.State) string {
 // CheckPortsRoutable returns an error if a machine has published ports but the servers do not know
 // its IP address, and so cannot forward to it.
 func CheckPortsRoutable(st *catalog.State, m *argonv1.Machine) error {
+	if err := checkClientIP(st, ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, m.GetSpec()); err != nil {
+		return err
+	}
 	if len(m.GetSpec().GetPorts()) == 0 || len(m.GetSpec().GetNetworks()) == 0 {
 		return nil
 	}

@@ -17,7 +17,7 @@ import (
 
 // This file implements changes to networks that are in use.
 
-// changeable lists the network fields that can be changed after the network is created. Changing
+// changeable lists the fields of a bridged network that can be changed after its creation. Changing
 // any other field requires a new network.
 var changeable = []string{"bridged.range", "bridged.gateway", "bridged.bgp_peer"}
 
@@ -60,6 +60,12 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 		paths = ops.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
 	}
 	for _, path := range paths {
+		if path == "overlay.mtu" {
+			if err := setMTU(st, n, req.GetSpec().GetOverlay().GetMtu()); err != nil {
+				return nil, err
+			}
+			continue
+		}
 		below := func(field string) bool { return path == field || strings.HasPrefix(path, field+".") }
 		switch {
 		case !slices.ContainsFunc(changeable, below):
@@ -73,7 +79,7 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 			return nil, ops.Invalidf("%s: %w", is, err)
 		}
 	}
-	if len(paths) > 0 {
+	if len(paths) > 0 && n.GetSpec().GetBridged() != nil {
 		if err := checkChanged(st, is, old, n.GetSpec().GetBridged()); err != nil {
 			return nil, err
 		}

@@ -1,6 +1,7 @@
 package networkops
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -22,7 +23,7 @@ import (
 const MaxNetworks = hypervisor.MaxNetworks
 
 // CloneInterfaces returns the interfaces for a clone of a machine: in the same networks, but
-// without its addresses.
+// without its addresses, aliases and anti-spoofing exceptions.
 func CloneInterfaces(list []*argonv1.NetworkInterface) []*argonv1.NetworkInterface {
 	others := BlankInterfaces(max(1, len(list)))
 	for i, n := range list {
@@ -50,6 +51,9 @@ func CheckNetworks(name string, list []*argonv1.NetworkInterface) error {
 	for _, n := range list {
 		if (n.GetNetworkId() == "" || n.GetNetworkId() == userMode) && len(n.GetAddresses()) > 0 {
 			return ops.Invalidf("machine %s: address %s requires a network", name, n.GetAddresses()[0])
+		}
+		if err := checkNICSyntax(n); err != nil {
+			return ops.Invalidf("machine %s: %w", name, err)
 		}
 		if n.GetMac() == "" {
 			continue
@@ -94,20 +98,20 @@ func ClearDuplicateMACs(st *catalog.State, list []*argonv1.NetworkInterface) (wa
 // JoinNetworks resolves the networks of a machine's interfaces to IDs, and allocates addresses
 // where none were requested.
 func JoinNetworks(st *catalog.State, m *argonv1.Machine) error {
-	is, seen := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, map[string]bool{}
-	for _, i := range m.GetSpec().GetNetworks() {
-		if i.NetworkId = NetworkID(st, i.GetNetworkId()); i.GetNetworkId() == "" {
-			continue
-		}
-		n := tenancy.Network(st, i.GetNetworkId())
-		if n == nil {
+	nics := m.GetSpec().GetNetworks()
+	for _, i := range nics {
+		if i.NetworkId = NetworkID(st, i.GetNetworkId()); i.GetNetworkId() != "" && tenancy.Network(st, i.GetNetworkId()) == nil {
 			return ops.NotFound("network", i.GetNetworkId())
 		}
-		if seen[i.GetNetworkId()] {
-			return ops.Invalidf("%s would be in network %s twice", is, n.GetMeta().GetName())
+	}
+	if err := checkNICs(st, ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, nics); err != nil {
+		return err
+	}
+	for _, i := range nics {
+		if i.GetNetworkId() == "" {
+			continue
 		}
-		seen[i.GetNetworkId()] = true
-		list, err := addresses(st, m, n, i.GetAddresses())
+		list, err := addresses(st, m, st.Networks.Get(i.GetNetworkId()), i.GetAddresses())
 		if err != nil {
 			return err
 		}
@@ -116,12 +120,18 @@ func JoinNetworks(st *catalog.State, m *argonv1.Machine) error {
 	return nil
 }
 
+// addressUsers returns the machines that have an address in a network, or list it as an allowed IP.
+func addressUsers(st *catalog.State, n *argonv1.Network, a netip.Addr) []*argonv1.Machine {
+	id := n.GetMeta().GetId()
+	return slices.AppendSeq(machines.SharingAddress(st, id, a), st.MachinesWithAddress(id, a.String()))
+}
+
 // addresses returns one IP address for the machine in each subnet of a network. It uses the
 // requested address if there is one, and otherwise picks a free address.
 func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked []string) (list []string, err error) {
 	is, of := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}, n.GetMeta().GetName()
 	owner := func(a netip.Addr) string {
-		for other := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
+		for _, other := range addressUsers(st, n, a) {
 			if other.GetMeta().GetId() != m.GetMeta().GetId() {
 				return ops.Describe(st, "machine", other)
 			}
@@ -140,7 +150,7 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 		var a netip.Addr
 		switch {
 		case i < 0:
-			a, err = machines.FreeAddress(st, n, p, m.GetMeta().GetId())
+			a, err = machines.FreeAddress(st, n, p, m)
 			if errors.Is(err, ipam.ErrExhausted) {
 				return nil, ops.Errorf(ops.ReasonTooMany, "%s: network %s: %w", is, of, err)
 			}
@@ -203,13 +213,12 @@ func CheckTemplateNICs(st *catalog.State, g *argonv1.App) error {
 	if first.GetInstanceOf().GetAppId() == g.GetMeta().GetId() {
 		instance.Meta.Id = first.GetMeta().GetId()
 	}
-	seen := map[string]bool{}
-	for _, nic := range g.GetSpec().GetTemplate().GetNetworks() {
+	is, template := ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}, g.GetSpec().GetTemplate()
+	if err := cmp.Or(checkNICs(st, is, template.GetNetworks()), checkClientIP(st, is, template)); err != nil {
+		return err
+	}
+	for _, nic := range template.GetNetworks() {
 		n := st.Networks.Get(nic.GetNetworkId())
-		if seen[nic.GetNetworkId()] {
-			return ops.Invalidf("app %s would be in network %s twice", g.GetMeta().GetName(), n.GetMeta().GetName())
-		}
-		seen[nic.GetNetworkId()] = true
 		for user := range st.MachinesWithMAC(nic.GetMac()) {
 			if user.GetMeta().GetId() != instance.GetMeta().GetId() {
 				return errMACInUse(st, g.GetMeta().GetName(), user, nic)

@@ -3,6 +3,7 @@ package networkops
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -113,7 +114,7 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 	}
 	taken, whose := takenSubnets(st)
 	if len(overlay.GetSubnets()) == 0 {
-		p, err := ipam.FreeSubnet(Pool, poolBits(st), slices.Concat(taken, onLinkSubnets(st)))
+		p, err := freeSubnet(st, taken)
 		if err != nil {
 			return nil, ops.Errorf(ops.ReasonTooMany, "%s: %w: specify a subnet in another range", ops.Resource{Kind: "network", Name: name}, err)
 		}
@@ -130,7 +131,7 @@ func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*
 			return nil, ops.Errorf(ops.ReasonInUse, "%s: subnet %s overlaps %s of %s: choose another subnet", ops.Resource{Kind: "network", Name: name}, p, taken[i], whose[i])
 		}
 	}
-	if err := planEncryption(st, name, overlay); err != nil {
+	if err := cmp.Or(planEncryption(st, name, overlay), checkMTU(st, name, overlay)); err != nil {
 		return nil, err
 	}
 	return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: overlay}}, nil
@@ -154,17 +155,34 @@ func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err er
 	return list, nil
 }
 
-// onLinkSubnets returns the subnets of the servers' own networks. It omits any that covers all of Pool,
-// such as a flat 10.0.0.0/8, because no automatic subnet would remain.
-func onLinkSubnets(st *catalog.State) (list []netip.Prefix) {
+// fallbackPool replaces Pool if the servers have routes to all of it. Docker allocates its subnets
+// from the lower half of 172.16.0.0/12 first.
+var fallbackPool = netip.MustParsePrefix("172.24.0.0/13")
+
+// freeSubnet returns an IPv4 subnet that is not taken and to which no server has a route. If there is
+// none, it ignores summary routes that cover all of Pool, such as 10.0.0.0/8.
+func freeSubnet(st *catalog.State, taken []netip.Prefix) (netip.Prefix, error) {
+	routed := routedSubnets(st)
+	for _, pool := range []netip.Prefix{Pool, fallbackPool} {
+		if p, err := ipam.FreeSubnet(pool, poolBits(st), slices.Concat(taken, routed)); err == nil {
+			return p, nil
+		}
+	}
+	specific := slices.DeleteFunc(routed, func(p netip.Prefix) bool { return p.Bits() <= Pool.Bits() })
+	return ipam.FreeSubnet(Pool, poolBits(st), slices.Concat(taken, specific))
+}
+
+// routedSubnets returns the subnets that the servers are connected to or have routes to.
+func routedSubnets(st *catalog.State) []netip.Prefix {
+	subnets := map[netip.Prefix]bool{}
 	for s := range st.Servers.Values() {
-		for _, text := range s.GetHostAddresses() {
-			if p, err := netip.ParsePrefix(text); err == nil && p.Bits() > Pool.Bits() {
-				list = append(list, p.Masked())
+		for _, text := range slices.Concat(s.GetHostAddresses(), s.GetHostRoutes()) {
+			if p, err := netip.ParsePrefix(text); err == nil {
+				subnets[p.Masked()] = true
 			}
 		}
 	}
-	return list
+	return slices.Collect(maps.Keys(subnets))
 }
 
 // takenSubnets returns the address ranges that are already in use, with the owner of each: the
@@ -221,7 +239,21 @@ func NetworkView(st *catalog.State, n *argonv1.Network) *argonv1.NetworkView {
 		}
 		v.UnavailableServers, v.Problems = serversWithout(st, lan), problemsWith(st, lan)
 	}
+	v.Problems = append(v.Problems, firewallProblems(st, n)...)
 	return v
+}
+
+// firewallProblems describes the host firewalls that drop a network's traffic.
+func firewallProblems(st *catalog.State, n *argonv1.Network) (list []string) {
+	for s := range st.Servers.Values() {
+		for _, c := range s.GetFirewallConflicts() {
+			if slices.Contains(c.GetNetworkIds(), n.GetMeta().GetId()) {
+				list = append(list, record.DescribeFirewallConflict(s, c))
+			}
+		}
+	}
+	slices.Sort(list)
+	return list
 }
 
 // members returns the interfaces in a network, sorted by address.
@@ -232,7 +264,7 @@ func members(st *catalog.State, n *argonv1.Network) []*argonv1.NetworkMember {
 			if i.GetNetworkId() != n.GetMeta().GetId() {
 				continue
 			}
-			member := &argonv1.NetworkMember{Machine: m.GetMeta().GetName(), Mac: i.GetMac(), Addresses: i.GetAddresses()}
+			member := &argonv1.NetworkMember{Machine: m.GetMeta().GetName(), Mac: i.GetMac(), Addresses: i.GetAddresses(), Aliases: i.GetAliases()}
 			if !st.Owns(m) {
 				member.Machine = hiddenName
 			} else if on := m.GetAssignment().GetServerId(); on != "" {
@@ -280,7 +312,11 @@ func (s Networks) GetNetwork(ctx context.Context, req *argonv1.GetNetworkRequest
 	if n == nil {
 		return nil, ops.NotFound("network", req.GetName())
 	}
-	return &argonv1.GetNetworkResponse{Network: NetworkView(st, n), Members: ownMembers(st, n)}, nil
+	res := &argonv1.GetNetworkResponse{Network: NetworkView(st, n), Members: ownMembers(st, n)}
+	if req.GetCounters() {
+		s.addCounters(ctx, st, res.GetMembers())
+	}
+	return res, nil
 }
 
 // RemoveNetwork deletes the network's record. Servers then tear down their parts of it.

@@ -22,7 +22,7 @@ func (s Networks) TraceNetwork(ctx context.Context, req *argonv1.TraceNetworkReq
 	if from == nil {
 		return nil, ops.NotFound("machine", req.GetFrom())
 	}
-	to, ok := trace.Find(st, req.GetTo())
+	to, ok := trace.FindFrom(st, from, req.GetTo())
 	if !ok {
 		return nil, ops.NotFound("machine", req.GetTo())
 	}

@@ -99,11 +99,22 @@ func checkConflicts(st *catalog.State, req *argonv1.CreateStoreRequest) error {
 // checkPortsFree returns an error if a workload publishes a port that Ceph's daemons need.
 func checkPortsFree(st *catalog.State, store string) error {
 	reserved := cephrecord.Ports()
-	for m := range st.MachinesPublished() {
-		for _, p := range m.GetSpec().GetPorts() {
+	check := func(noun, name string, spec *argonv1.MachineSpec) error {
+		for _, p := range spec.GetPorts() {
 			if !p.GetUdp() && slices.Contains(reserved, uint16(p.GetClusterPort())) {
-				return ops.Errorf(ops.ReasonInUse, "%s: Ceph needs port %d, which %s %s publishes", subject(store), p.GetClusterPort(), record.Noun(m), record.QualifiedName(m))
+				return ops.Errorf(ops.ReasonInUse, "%s: Ceph needs port %d, which %s %s publishes", subject(store), p.GetClusterPort(), noun, name)
 			}
+		}
+		return nil
+	}
+	for g := range st.Apps.Values() { // An app keeps its ports while it has no instance.
+		if err := check(record.AppNoun(g), record.QualifiedName(g), g.GetSpec().GetTemplate()); err != nil {
+			return err
+		}
+	}
+	for m := range st.MachinesPublished() {
+		if err := check(record.Noun(m), record.QualifiedName(m), m.GetSpec()); err != nil {
+			return err
 		}
 	}
 	return nil

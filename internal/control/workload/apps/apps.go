@@ -247,7 +247,7 @@ func assignAddresses(st *catalog.State, m *argonv1.Machine, i *argonv1.NetworkIn
 		}) {
 			continue
 		}
-		a, err := machines.FreeAddress(st, n, p, m.GetMeta().GetId())
+		a, err := machines.FreeAddress(st, n, p, m)
 		if err != nil {
 			return fmt.Errorf("allocate address in network %s: %w", n.GetMeta().GetName(), err)
 		}

@@ -4,6 +4,9 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"net/netip"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -38,7 +41,10 @@ func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy 
 			}
 		}
 		taken[mac] = true
-		list = append(list, &argonv1.NetworkInterface{Mac: mac, NetworkId: n.GetNetworkId(), Addresses: n.GetAddresses()})
+		nic := &argonv1.NetworkInterface{}
+		proto.Merge(nic, n)
+		nic.Mac = mac
+		list = append(list, nic)
 	}
 	return list
 }
@@ -53,14 +59,15 @@ func derivedMAC(machineID string, place int) string {
 // FreeAddress returns a free IP address for a machine in a network's subnet. Repeated calls return
 // the same address, unless another machine has taken that address. It returns ipam.ErrExhausted if
 // no address is free.
-func FreeAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, machineID string) (netip.Addr, error) {
+func FreeAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, m *argonv1.Machine) (netip.Addr, error) {
+	machineID := m.GetMeta().GetId()
 	taken := func(a netip.Addr) bool {
 		for other := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
 			if other.GetMeta().GetId() != machineID {
 				return true
 			}
 		}
-		return false
+		return sharesAddress(m, n.GetMeta().GetId(), a) || len(SharingAddress(st, n.GetMeta().GetId(), a)) > 0
 	}
 	if n.GetSpec().GetBridged() == nil {
 		return ipam.Free(p, machineID, taken)
@@ -72,4 +79,21 @@ func FreeAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, machineI
 		}
 	}
 	return record.Range(n).Free(machineID, func(a netip.Addr) bool { return taken(a) || servers[a] })
+}
+
+// SharingAddress returns the machines whose NIC in a network lists exactly this address in allowed_ips.
+// Such an address is never assigned to a machine.
+func SharingAddress(st *catalog.State, networkID string, a netip.Addr) (list []*argonv1.Machine) {
+	for m := range st.MachinesWithExtraAddresses(networkID) {
+		if sharesAddress(m, networkID, a) {
+			list = append(list, m)
+		}
+	}
+	return list
+}
+
+func sharesAddress(m *argonv1.Machine, networkID string, a netip.Addr) bool {
+	return slices.ContainsFunc(m.GetSpec().GetNetworks(), func(nic *argonv1.NetworkInterface) bool {
+		return nic.GetNetworkId() == networkID && slices.Contains(record.AllowedIPs(nic), netip.PrefixFrom(a, a.BitLen()))
+	})
 }

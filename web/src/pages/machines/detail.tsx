@@ -16,8 +16,20 @@ import { Card, lazy, NotFound, Page, Tabs } from "@/ui/layout";
 const MachineScreen = lazy(async () => (await import("@/remote/screen")).MachineScreen);
 const SerialConsole = lazy(async () => (await import("@/remote/terminal")).SerialConsole);
 
-export const portNames = (ports: PublishedPort[] = []) =>
-  ports.map((p) => `${p.clusterPort}:${p.guestPort}${p.udp ? "/udp" : ""}`);
+function portRangeName(first: PublishedPort, count: number) {
+  const range = (port: number) => (count > 1 ? `${port}-${port + count - 1}` : port);
+  const address = first.address.includes(":") ? `[${first.address}]` : first.address;
+  const options = (first.udp ? "/udp" : "") + (first.preserveClientIp ? ",preserve-client-ip" : "");
+  return [address, range(first.clusterPort), range(first.guestPort)].filter(Boolean).join(":") + options;
+}
+
+/** Formats ports in the syntax of --publish, with consecutive ports as ranges. */
+export function portNames(ports: PublishedPort[] = []) {
+  const follows = (a: PublishedPort, b: PublishedPort) =>
+    portRangeName({ ...a, clusterPort: a.clusterPort + 1, guestPort: a.guestPort + 1 }, 1) === portRangeName(b, 1);
+  const starts = ports.flatMap((p, i) => (i > 0 && follows(ports[i - 1], p) ? [] : [i]));
+  return starts.map((start, i) => portRangeName(ports[start], (starts[i + 1] ?? ports.length) - start));
+}
 
 function Summary({ machine }: { machine: Live<"machine"> }) {
   const { spec, status, assignment } = machine.record;

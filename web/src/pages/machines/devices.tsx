@@ -3,13 +3,29 @@ import { live, type Live } from "@/api/store";
 import { CheckpointPurpose, CheckpointState } from "@/gen/argon/v1/checkpoint_pb";
 import { type NetworkInterface } from "@/gen/argon/v1/machine_pb";
 import { Medium } from "@/gen/argon/v1/volume_pb";
-import { action, nameField, networkField, on, removal, sizeField, type Values } from "@/lib/action";
+import { action, type Field, nameField, networkField, on, removal, sizeField, type Values } from "@/lib/action";
 import { enumName } from "@/lib/format";
-import { lines, parseSize } from "@/lib/parse";
+import { lines, parseNicOptions, parseSize } from "@/lib/parse";
 import { imagesOfFormat } from "@/pages/storage/images";
 import { freeVolumes, resizeVolume, Snapshots, volumeColumns } from "@/pages/storage/volumes";
 import { col } from "@/ui/columns";
 import { List } from "@/ui/table";
+
+const nicOptionsField: Field = {
+  label: "Options",
+  type: "list",
+  hint: "One on each line: alias=NAME, allow-ip=IP, allow-mac=MAC, trunk=VLAN or no-anti-spoofing.",
+};
+
+const nicOptions = (nic: NetworkInterface) => [
+  ...nic.aliases.map((alias) => `alias=${alias}`),
+  ...nic.allowedIps.map((ip) => `allow-ip=${ip}`),
+  ...nic.allowedMacs.map((mac) => `allow-mac=${mac}`),
+  ...nic.trunkVlans.map((id) => `trunk=${id}`),
+  ...(nic.noAntiSpoofing ? ["no-anti-spoofing"] : []),
+];
+
+const nicArgument = (network: string, options: string) => [network, ...lines(options)].join(",");
 
 interface Props {
   machine: Live<"machine">;
@@ -78,8 +94,20 @@ export function MachineNics({ machine }: Props) {
         col.text("Network", (n) => n.name),
         col.text("MAC address", (n) => n.mac),
         col.tags("Addresses", (n) => n.addresses),
+        col.tags("Options", (n) => nicOptions(n)),
       ]}
       menu={(nic) => [
+        action(rpc.machine.setMachine, {
+          label: "Edit NIC options",
+          project,
+          fields: { options: { ...nicOptionsField, value: nicOptions(nic) } },
+          command: (v) => ["machine", "network", "set", name, nicArgument(nic.name, v.options)],
+          request: (v) => ({
+            name,
+            leaveNetworks: [nic.name],
+            joinNetworks: [{ networkId: nic.name, ...parseNicOptions(v.options) }],
+          }),
+        }),
         action(rpc.machine.setMachine, {
           ...on(nic, "Remove NIC", `machine network rm ${name}`),
           danger: "The machine loses its addresses and connections in this network.",
@@ -93,9 +121,13 @@ export function MachineNics({ machine }: Props) {
           fields: {
             network: { label: "Network", required: true, options: networkField.options },
             ip: { label: "IP address", placeholder: "Automatic" },
+            options: nicOptionsField,
           },
-          command: (v) => ["machine", "network", "add", name, v.network + (v.ip && `,ip=${v.ip}`)],
-          request: (v) => ({ name, joinNetworks: [{ networkId: v.network, addresses: lines(v.ip) }] }),
+          command: (v) => ["machine", "network", "add", name, nicArgument(v.network, v.options) + (v.ip && `,ip=${v.ip}`)],
+          request: (v) => ({
+            name,
+            joinNetworks: [{ networkId: v.network, addresses: lines(v.ip), ...parseNicOptions(v.options) }],
+          }),
         }),
       ]}
     />

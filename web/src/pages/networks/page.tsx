@@ -25,6 +25,7 @@ const createNetwork = () =>
       vlan: { label: "VLAN", type: "number", flag: "vlan", when: (v) => v.bridge },
       range: { label: "Address range", flag: "range", when: (v) => v.bridge },
       gateway: { label: "Gateway", flag: "gateway", when: (v) => v.bridge },
+      mtu: { label: "MTU", type: "number", flag: "mtu", placeholder: "Automatic", when: (v) => !v.bridge },
       isolated: { label: "Block outbound traffic", type: "checkbox", flag: "isolated", when: (v) => !v.bridge },
     },
     request: (v) => ({
@@ -41,7 +42,10 @@ const createNetwork = () =>
                 gateway: v.gateway,
               },
             }
-          : { case: "overlay" as const, value: { subnets: commaList(v.subnets), isolated: !!v.isolated } },
+          : {
+              case: "overlay" as const,
+              value: { subnets: commaList(v.subnets), isolated: !!v.isolated, mtu: Number(v.mtu) },
+            },
       },
     }),
   });
