@@ -535,6 +535,8 @@ func (i *fakeImages) Has(_ context.Context, id string) (bool, error) {
 	return i.images[id], nil
 }
 
+func (*fakeImages) RemoveTree(context.Context, string) error { return nil }
+
 func (i *fakeImages) Fetch(_ context.Context, image *argonv1.Image, from []*argonv1.Server, _ func(copied, checked int64)) error {
 	source := i.cluster.hosts[from[0].GetMeta().GetId()]
 	source.mu.Lock()

@@ -144,6 +144,9 @@ func machineLinks(m *argonv1.Machine) []string {
 			links = append(links, toAddress(n.GetNetworkId(), address))
 		}
 	}
+	if id := m.GetSpec().GetContainer().GetImageId(); id != "" {
+		links = append(links, toImage(id))
+	}
 	if id := m.GetRun().GetResume().GetCheckpointId(); id != "" {
 		links = append(links, toCheckpoint(id))
 	}
@@ -201,6 +204,9 @@ func floatingIPLinks(a *argonv1.FloatingIP) []string {
 
 func appLinks(g *argonv1.App) []string {
 	links := []string{anyApp, nameLink(g.GetMeta()), toImage(g.GetSpec().GetTemplate().GetContainer().GetImageId())}
+	for _, id := range RevisionImages(g) {
+		links = append(links, toRevisionImage(id))
+	}
 	if v := g.GetSubvolume(); v != nil {
 		links = append(links, toStore(v.GetStore()))
 	}

@@ -39,7 +39,9 @@ func hidesApp(_ *State, _ string, r *argonv1.App) bool {
 	return hasPrivateFields(r.GetSpec().GetTemplate()) || slices.ContainsFunc(r.GetHistory(), private)
 }
 
-func hidesImage(_ *State, _ string, r *argonv1.Image) bool { return r.GetSource() != "" }
+func hidesImage(_ *State, _ string, r *argonv1.Image) bool {
+	return r.GetSource() != "" || len(r.GetConfig().GetEnvironment())+len(r.GetConfig().GetCommand()) > 0
+}
 
 // AssignedTo reports whether a machine is assigned to a server, or is being migrated to it.
 func AssignedTo(m *argonv1.Machine, serverID string) bool {
@@ -84,7 +86,12 @@ func redactApp(r *argonv1.App) {
 	}
 }
 
-func redactImage(r *argonv1.Image) { r.Source = "" }
+func redactImage(r *argonv1.Image) {
+	r.Source = ""
+	if c := r.GetConfig(); c != nil {
+		c.Environment, c.Command = nil, nil
+	}
+}
 
 func redactSecret(r *argonv1.Secret) {
 	for _, v := range r.GetValues() {

@@ -138,15 +138,15 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.peers = peer.NewClients(func(id string) *argonv1.Server { return m.view.State().Servers.Get(id) }, s.member.ClientTLS, s.member.Paths)
 	m.secrets = secrets.New(id, secret.Dir(s.paths.dir), m.store, m.view, m.peers, s.Log)
 	m.ceph = cephclient.New(s.paths.cephClients(), m.store, m.view, m.secrets.Keys())
-	downloads := &http.Client{Transport: fetch.NewTransport(func() fetch.Policy { return imagestore.ImportPolicy(m.view.State()) })}
+	downloads := fetch.NewTransport(func() fetch.Policy { return imagestore.ImportPolicy(m.view.State()) })
 	m.appImages, err = imagestore.NewApps(imagestore.AppOptions{
-		Dir: s.paths.apps(), Spool: s.paths.spool(), Kernels: []string{s.paths.kernel(), "/"}, Transport: downloads.Transport,
+		Dir: s.paths.apps(), Spool: s.paths.spool(), Kernels: []string{s.paths.kernel(), "/"}, Transport: downloads,
 		Settings: func() *argonv1.Settings { return m.view.State().Cluster.GetSettings() },
 	})
 	if err != nil {
 		return nil, err
 	}
-	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), HTTP: downloads, Free: host.AvailableSpace, Apps: m.appImages, Log: s.Log}); err != nil {
+	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), HTTP: &http.Client{Transport: downloads}, Free: host.AvailableSpace, Apps: m.appImages, Log: s.Log}); err != nil {
 		return nil, err
 	}
 	m.disks, err = storage.OpenDisks(ctx, storage.DiskOptions{

@@ -135,6 +135,10 @@ type Mount struct {
 	ReadOnly bool
 	// FileSystem is used to format an empty disk: ext4 or xfs. The default is ext4.
 	FileSystem string
+	// NoCopy keeps an empty volume from being seeded with the image's files.
+	NoCopy bool
+	// SubPath is the directory of the volume to mount. Empty means its root.
+	SubPath string
 }
 
 // DiskKind is the type of a disk's backend. Capabilities lists the kinds that a driver supports.

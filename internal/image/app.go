@@ -33,14 +33,25 @@ const RegistryScheme = "oci://"
 // this cluster, as in image://nginx.
 const ClusterScheme = "image://"
 
+// AppInfo describes an app image.
+type AppInfo struct {
+	// Architectures lists those of the wanted architectures that the image has.
+	Architectures []argonv1.Architecture
+	Config        *argonv1.ImageConfig
+	// Tags lists the image's fully qualified tags.
+	Tags []string
+	// Digest identifies the source: a manifest or index in a registry, or a file.
+	Digest string
+}
+
 // Apps converts app images to a single archive format.
 type Apps interface {
+	Registries
 	// Pack writes the archive for the file at path. If the file is an executable, name is its name
-	// inside the image. Pack returns those of the wanted architectures that the image has, and fails
-	// if there are none.
-	Pack(path, name string, wanted []argonv1.Architecture, w io.Writer) ([]argonv1.Architecture, error)
+	// inside the image. Pack fails if the image has none of the wanted architectures.
+	Pack(path, name string, wanted []argonv1.Architecture, w io.Writer) (AppInfo, error)
 	// Pull is like Pack for a registry reference such as nginx:1.27.
-	Pull(ctx context.Context, reference string, wanted []argonv1.Architecture, w io.Writer) ([]argonv1.Architecture, error)
+	Pull(ctx context.Context, reference string, login Login, wanted []argonv1.Architecture, w io.Writer) (AppInfo, error)
 	// Disk builds a bootable disk from an archive. The disk file must be empty.
 	Disk(ctx context.Context, archive string, disk *os.File) error
 }
@@ -69,7 +80,7 @@ func (s *Store) importApp(ctx context.Context, id string, r Request, progress fu
 			return nil, s.wrapNoSpace(err)
 		}
 	}
-	return s.stage(ctx, id, file, &Staged{Format: r.Format, Architectures: found}, progress)
+	return s.stage(ctx, id, file, &Staged{Format: r.Format, Architectures: found.Architectures, App: found}, progress)
 }
 
 // stage stores a temporary file as the image with the given ID, and completes its description.
@@ -102,15 +113,15 @@ func (s *Store) stage(ctx context.Context, id string, file *os.File, staged *Sta
 	return staged, nil
 }
 
-// archive returns a temporary file that contains the archive for r, and its architectures.
-func (s *Store) archive(ctx context.Context, r Request, progress func(Progress)) (_ *os.File, found []argonv1.Architecture, err error) {
+// archive returns a temporary file that contains the archive for r, and its description.
+func (s *Store) archive(ctx context.Context, r Request, progress func(Progress)) (_ *os.File, found AppInfo, err error) {
 	reference, pulled := strings.CutPrefix(r.URL, RegistryScheme)
 	if redacted := fetch.Redact(r.URL); pulled && redacted != r.URL {
-		return nil, nil, notImagef("invalid image reference %s: a reference cannot contain credentials", redacted)
+		return nil, found, notImagef("invalid image reference %s: a reference cannot contain credentials", redacted)
 	}
 	archive, err := s.temp()
 	if err != nil {
-		return nil, nil, err
+		return nil, found, err
 	}
 	phase := "unpacking"
 	if pulled {
@@ -118,53 +129,64 @@ func (s *Store) archive(ctx context.Context, r Request, progress func(Progress))
 	}
 	out := s.limitToFreeSpace(&progressWriter{Writer: archive, report: func(n int64) { progress(Progress{Phase: phase, Done: n}) }})
 	if pulled {
-		found, err = s.apps.Pull(ctx, reference, r.Architectures, out)
+		found, err = s.apps.Pull(ctx, reference, r.Login, r.Architectures, out)
 	} else {
 		found, err = s.receiveAndPack(ctx, r, out, progress)
 	}
 	if err != nil {
 		discard(archive)
-		return nil, nil, err
+		return nil, found, err
 	}
 	return archive, found, nil
 }
 
 // receiveAndPack receives a file and writes its archive to w.
-func (s *Store) receiveAndPack(ctx context.Context, r Request, w io.Writer, progress func(Progress)) ([]argonv1.Architecture, error) {
-	given, err := s.receiveFile(ctx, r, progress)
+func (s *Store) receiveAndPack(ctx context.Context, r Request, w io.Writer, progress func(Progress)) (AppInfo, error) {
+	given, digest, err := s.receiveFile(ctx, r, progress)
 	if err != nil {
-		return nil, err
+		return AppInfo{}, err
 	}
 	defer discard(given)
 	if err := os.Chmod(given.Name(), 0o700); err != nil { // the file may be an executable
-		return nil, err
+		return AppInfo{}, err
 	}
 	found, err := s.apps.Pack(given.Name(), r.Name, r.Architectures, w)
 	if err != nil {
-		return nil, notImagef("%s", strings.TrimPrefix(err.Error(), "image "+filepath.Base(given.Name())+": "))
+		return AppInfo{}, notImagef("%s", strings.TrimPrefix(err.Error(), "image "+filepath.Base(given.Name())+": "))
 	}
+	found.Digest = digest
 	return found, nil
 }
 
+// importDetectedApp imports a received file that has turned out to be an app image.
+func (s *Store) importDetectedApp(ctx context.Context, id string, r Request, g *Received, progress func(Progress)) (*Staged, error) {
+	r = Request{Data: io.NewSectionReader(g.file, 0, MaxSize), Format: App, Name: r.Name, Architectures: r.Architectures}
+	staged, err := s.importApp(ctx, id, r, progress)
+	if err == nil {
+		staged.App.Digest = g.digest // of the file before decompression
+	}
+	return staged, err
+}
+
 // receiveFile copies the input of an import, unchanged, to a temporary file.
-func (s *Store) receiveFile(ctx context.Context, r Request, progress func(Progress)) (*os.File, error) {
+func (s *Store) receiveFile(ctx context.Context, r Request, progress func(Progress)) (_ *os.File, digest string, err error) {
 	in, err := s.openInput(ctx, r, progress)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	defer in.close()
 	file, err := s.temp()
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	if _, err = copyWith(ctx, s.limitToFreeSpace(file), in.source, MaxSize); err != nil {
 		err = fmt.Errorf("%s image: %w", in.phase, err)
 	}
 	if err = cmp.Or(err, in.check(r.SHA256)); err != nil {
 		discard(file)
-		return nil, err
+		return nil, "", err
 	}
-	return file, nil
+	return file, in.digest(), nil
 }
 
 // progressWriter is a writer that calls a progress callback after each write, with the total number

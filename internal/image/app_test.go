@@ -12,18 +12,17 @@ import (
 )
 
 // fakeApps packs files unchanged and builds disks by prefixing the archive with a marker.
-type fakeApps struct{ err error }
+type fakeApps struct {
+	Apps
+	err error
+}
 
-func (fakeApps) Pack(path, _ string, wanted []argonv1.Architecture, w io.Writer) ([]argonv1.Architecture, error) {
+func (fakeApps) Pack(path, _ string, wanted []argonv1.Architecture, w io.Writer) (AppInfo, error) {
 	data, err := os.ReadFile(path)
 	if err == nil {
 		_, err = w.Write(data)
 	}
-	return wanted, err
-}
-
-func (fakeApps) Pull(context.Context, string, []argonv1.Architecture, io.Writer) ([]argonv1.Architecture, error) {
-	return nil, errors.New("no registry in this test")
+	return AppInfo{Architectures: wanted}, err
 }
 
 func (a fakeApps) Disk(_ context.Context, archive string, disk *os.File) error {
@@ -38,7 +37,7 @@ func (a fakeApps) Disk(_ context.Context, archive string, disk *os.File) error {
 func TestAppDisk(t *testing.T) {
 	broken := errors.New("disk build failed")
 	for _, want := range []error{nil, broken} {
-		s := newStore(t, func(o *Options) { o.Apps = fakeApps{want} })
+		s := newStore(t, func(o *Options) { o.Apps = fakeApps{err: want} })
 		staged, err := s.Import(t.Context(), "a", Request{Data: bytes.NewReader([]byte("web")), Format: AppDisk}, func(Progress) {})
 		if !errors.Is(err, want) {
 			t.Fatalf("got %v, want %v", err, want)

@@ -2,8 +2,10 @@ package image
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"io"
+	"slices"
 )
 
 // Decompress returns a reader for the decompressed content of r, or nil if r is not compressed in
@@ -28,4 +30,9 @@ type decompressed struct{ *decompressor }
 func (d decompressed) Close() error {
 	d.close()
 	return nil
+}
+
+// IsCompressed reports whether Decompress recognizes a file that starts with head.
+func IsCompressed(head []byte) bool {
+	return slices.ContainsFunc(codecs, func(c codec) bool { return bytes.HasPrefix(head, []byte(c.magic)) })
 }

@@ -34,6 +34,8 @@ type Request struct {
 	Size int64
 	// Name is the executable's name inside the image, if Data is an executable.
 	Name string
+	// Login is used if URL refers to a registry.
+	Login Login
 	// Architectures lists the architectures to import from an app image. The default is the host's.
 	Architectures []argonv1.Architecture
 }
@@ -53,6 +55,8 @@ type Staged struct {
 	Size int64
 	// SHA256 is the hex digest of the raw image.
 	SHA256 string
+	// App is set for the App and AppDisk formats.
+	App AppInfo
 	// Architectures lists the architectures that the image is known to run on.
 	Architectures []argonv1.Architecture
 
@@ -88,11 +92,14 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 	if err != nil {
 		return nil, err
 	}
-	g, err := s.Receive(ctx, r, progress)
+	g, err := s.receiveAny(ctx, r, progress)
 	if err != nil {
 		return nil, err
 	}
 	defer g.Close()
+	if g.Format == App {
+		return s.importDetectedApp(ctx, id, r, g, progress)
+	}
 	if n := len(g.Disks()); n != 1 {
 		return nil, fmt.Errorf("the OVA contains %d disks, but %w", n, ErrSingleDisk)
 	}
@@ -144,6 +151,8 @@ type Received struct {
 	store *Store
 	file  *os.File
 	disks []disk
+	// digest identifies the file as it was supplied.
+	digest string
 	// trusted is set if the user specified the raw format. The disk's size is then not checked
 	// against its partition table.
 	trusted bool
@@ -161,6 +170,16 @@ type disk struct {
 // Receive stores and validates a file, which is kept until Close. It returns the same errors as
 // Import.
 func (s *Store) Receive(ctx context.Context, r Request, progress func(Progress)) (*Received, error) {
+	g, err := s.receiveAny(ctx, r, progress)
+	if err == nil && g.Format == App {
+		g.Close()
+		return nil, notImagef("the file is a container image, not a disk: import it as an image, or run it as an app")
+	}
+	return g, err
+}
+
+// receiveAny is like Receive, but also accepts the archive of an app image.
+func (s *Store) receiveAny(ctx context.Context, r Request, progress func(Progress)) (*Received, error) {
 	f, err := s.temp()
 	if err != nil {
 		return nil, err
@@ -241,7 +260,13 @@ func (s *Store) ingest(ctx context.Context, g *Received, r Request, progress fun
 	if err := in.check(r.SHA256); err != nil {
 		return err
 	}
-	g.trusted = r.Format == Raw
+	if g.Format == OVA && r.Format == "" && holdsAppImage(g.file, size) {
+		g.Format, g.digest = App, in.digest()
+		return nil
+	}
+	if g.trusted = r.Format == Raw || g.Format == Stream; g.trusted {
+		g.Format = Raw
+	}
 	if g.Format == QCOW2 || g.trusted {
 		whole, err := padToSector(g.file, size)
 		if err != nil {
@@ -297,6 +322,8 @@ func (s *Store) openInput(ctx context.Context, r Request, progress func(Progress
 	return in, nil
 }
 
+func (in *incoming) digest() string { return fmt.Sprintf("sha256:%x", in.sum.Sum(nil)) }
+
 // check verifies that the received data has the announced size. It also verifies that the data's
 // SHA-256 digest equals the want argument, unless that argument is empty.
 func (in *incoming) check(want string) error {
@@ -340,6 +367,9 @@ func (s *Store) copyIn(ctx context.Context, g *Received, src *source, want Forma
 		if _, err := parseQCOW2(head); err != nil {
 			return 0, err
 		}
+	}
+	if g.Format == Stream {
+		return s.copyStream(ctx, g.file, content)
 	}
 	out := &sparseWriter{f: g.file}
 	n, err := copyWith(ctx, s.limitToFreeSpace(out), content, limit)

@@ -11,6 +11,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
 // Format is the format of an imported file.
@@ -28,17 +29,19 @@ const (
 	ISO Format = "iso"
 	// OVA is a tar archive of a machine's OVF descriptor and its disks.
 	OVA Format = "ova"
+	// Stream is a full snapshot stream, as written by a volume export.
+	Stream Format = "stream"
 )
 
 // formats lists the formats that a user can specify.
-var formats = []Format{QCOW2, Raw, VMDK, VDI, VHDX, OVA, App}
+var formats = []Format{QCOW2, Raw, VMDK, VDI, VHDX, OVA, Stream, App}
 
 // ParseFormat validates a user-supplied format name. The empty string means automatic detection.
 func ParseFormat(word string) (Format, error) {
 	if f := Format(word); word == "" || slices.Contains(formats, f) {
 		return f, nil
 	}
-	return "", notImagef("unknown format %q: use qcow2, raw, vmdk, vdi, vhdx, ova or app", word)
+	return "", notImagef("unknown format %q: use qcow2, raw, vmdk, vdi, vhdx, ova, stream or app", word)
 }
 
 // ErrNotImage indicates that a file cannot be used as an image because it has an unsupported
@@ -119,6 +122,9 @@ func (m signature) matches(head []byte) bool {
 // identify describes a file by its signature, or returns "" if none matches. format is set only for
 // formats that can be imported.
 func identify(head []byte) (name string, format Format) {
+	if stream.HasMagic(head) {
+		return "a snapshot stream", Stream
+	}
 	for _, f := range []struct {
 		signature
 		format Format

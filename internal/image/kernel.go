@@ -21,7 +21,7 @@ func (f Format) IsBootFile() bool { return f == Kernel || f == Initrd }
 
 // importBootFile implements Import for the Kernel and Initrd formats.
 func (s *Store) importBootFile(ctx context.Context, id string, r Request, progress func(Progress)) (*Staged, error) {
-	file, err := s.receiveFile(ctx, r, progress)
+	file, _, err := s.receiveFile(ctx, r, progress)
 	if err != nil {
 		return nil, s.wrapNoSpace(err)
 	}

@@ -64,7 +64,7 @@ func (s *Store) extractOnlyFile(ctx context.Context, g *Received, size int64) er
 	if err != nil {
 		return fmt.Errorf("file in tar archive: %w", err)
 	}
-	if format == OVA {
+	if format == OVA || format == Stream {
 		return notImagef("the tar archive holds an archive, not a disk: unpack it first")
 	}
 	file, err := s.temp()
@@ -95,4 +95,17 @@ func (s *Store) copyOut(ctx context.Context, to *os.File, from io.Reader, limit 
 		return 0, err
 	}
 	return n, out.finish()
+}
+
+// holdsAppImage reports whether an archive is a `docker save` archive or an OCI layout.
+func holdsAppImage(f io.ReaderAt, size int64) bool {
+	for archive := tar.NewReader(io.NewSectionReader(f, 0, size)); ; {
+		h, err := archive.Next()
+		if err != nil || strings.EqualFold(path.Ext(h.Name), ".ovf") {
+			return false
+		}
+		if name := path.Clean(h.Name); name == "manifest.json" || name == "oci-layout" {
+			return true
+		}
+	}
 }

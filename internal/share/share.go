@@ -80,6 +80,8 @@ type Mount struct {
 	// Path is the absolute mount path.
 	Path     string `json:"path"`
 	ReadOnly bool   `json:"read_only,omitempty"`
+	// Seed makes a container copy its image's files at Path to the share, if the share is empty.
+	Seed bool `json:"seed,omitempty"`
 	// Ceph, if set, makes the client mount the share's subvolume instead of using NFS.
 	Ceph *CephAccess `json:"ceph,omitempty"`
 }

@@ -35,6 +35,8 @@ var longTier = []string{
 	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
 	// These tests start many containers, the first also under Podman.
 	"TestPodmanParity", "TestRunOptions",
+	// Container images.
+	"TestRegistry", "TestImageArchive", "TestMachineRunSeedsVolumes",
 	// Ceph's daemons need the whole host.
 	"TestCephVolumes", "TestStore", "TestCephServerLoss",
 	// Shares with Debian guests as clients.

@@ -88,6 +88,8 @@ func (noImages) List(context.Context) ([]string, error)    { return nil, nil }
 func (noImages) Has(context.Context, string) (bool, error) { return false, nil }
 func (noImages) Remove(context.Context, string) error      { return nil }
 
+func (noImages) RemoveTree(context.Context, string) error { return nil }
+
 func (noImages) Fetch(context.Context, *argonv1.Image, []*argonv1.Server, func(int64, int64)) error {
 	return errors.ErrUnsupported
 }

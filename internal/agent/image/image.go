@@ -33,10 +33,12 @@ const (
 	// dropped from the record while this server was down.
 	keepImage
 	deleteImage
+	// removeTree deletes the unpacked files of an image that this server only stores.
+	removeTree
 )
 
 func (s imageStep) String() string {
-	return [...]string{"leave", "fetch", "fetch to run", "confirm", "recheck", "keep", "delete"}[s]
+	return [...]string{"leave", "fetch", "fetch to run", "confirm", "recheck", "keep", "delete", "remove tree"}[s]
 }
 
 // imageUse describes why this server needs an image.
@@ -120,6 +122,9 @@ func (p *Pass) Plan() {
 		from := p.imageSources(image)
 		use := imageUse{read: lineage.ImageInUse(p.plan.State, id, rc.ServerID), run: toRun[id]}
 		step := nextForImage(image, rc.ServerID, rc.images[id], len(from) > 0, use)
+		if rc.images[id] && rc.idle.expired(image, use.run, p.plan.Now) && step == noImageStep {
+			step = removeTree
+		}
 		j := reconcile.Job{Step: step.String()}
 		switch step {
 		case noImageStep:
@@ -134,6 +139,8 @@ func (p *Pass) Plan() {
 			j.Run = func(ctx context.Context) error { return rc.recheckImage(ctx, id) }
 		case keepImage:
 			j.Run = func(ctx context.Context) error { return rc.Request(ctx, id) }
+		case removeTree:
+			j.Run = func(ctx context.Context) error { return rc.removeTree(ctx, id) }
 		case deleteImage:
 			j.Run = func(ctx context.Context) error { return rc.deleteImage(ctx, id) }
 		}
@@ -237,6 +244,7 @@ func (rc *Reconciler) deleteImage(ctx context.Context, id string) error {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
 	delete(rc.images, id)
+	delete(rc.idle, id)
 	return nil
 }
 

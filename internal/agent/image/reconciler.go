@@ -23,6 +23,8 @@ type Storage interface {
 	Fetch(ctx context.Context, image *argonv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error
 	// Remove deletes an image. It returns nil if the image does not exist.
 	Remove(ctx context.Context, imageID string) error
+	// RemoveTree deletes the unpacked files of a container image, if there are any.
+	RemoveTree(ctx context.Context, imageID string) error
 }
 
 // Reconciler manages this server's copies of images. Its methods are safe for concurrent use.
@@ -33,11 +35,12 @@ type Reconciler struct {
 	mu sync.Mutex
 	// images holds the IDs of the images that are completely stored on this server.
 	images map[string]bool
+	idle   idleTrees
 }
 
 // New returns a Reconciler. Call Scan before the first pass.
 func New(env reconcile.Env, storage Storage) *Reconciler {
-	return &Reconciler{Env: env, storage: storage, images: map[string]bool{}}
+	return &Reconciler{Env: env, storage: storage, images: map[string]bool{}, idle: idleTrees{}}
 }
 
 // Scan discovers the images that are already stored. It replaces the result of an earlier Scan.
@@ -71,8 +74,11 @@ func (rc *Reconciler) BeginPass(plan *reconcile.Plan) *Pass {
 // End unlocks the Reconciler.
 func (p *Pass) End() { p.rc.mu.Unlock() }
 
-// Has reports whether an image is completely stored on this server.
-func (p *Pass) Has(imageID string) bool { return p.rc.images[imageID] }
+// Has reports whether an image is completely stored on this server, and can be used now.
+func (p *Pass) Has(imageID string) bool {
+	job := p.plan.Running("image/" + imageID)
+	return p.rc.images[imageID] && (job == nil || job.Step != removeTree.String())
+}
 
 // Fetchable reports whether another live server has a complete copy of an image.
 func (p *Pass) Fetchable(image *argonv1.Image) bool { return len(p.imageSources(image)) > 0 }

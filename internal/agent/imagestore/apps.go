@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/bootdisk"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
 
@@ -29,7 +29,7 @@ type Apps struct {
 	// settings returns the cluster's current settings.
 	settings func() *argonv1.Settings
 	// transport makes all requests to registries.
-	transport http.RoundTripper
+	transport *fetch.Transport
 }
 
 // AppOptions configures Apps.
@@ -41,7 +41,7 @@ type AppOptions struct {
 	// Settings returns the cluster's current settings.
 	Settings func() *argonv1.Settings
 	// Transport makes all requests to registries.
-	Transport http.RoundTripper
+	Transport *fetch.Transport
 }
 
 // NewApps returns Apps, after removing the files of interrupted imports.
@@ -107,33 +107,76 @@ func (p Apps) Unpacked(ctx context.Context, images *image.Store, id string) (roo
 }
 
 // Pack implements image.Apps.
-func (p Apps) Pack(path, name string, wanted []argonv1.Architecture, w io.Writer) ([]argonv1.Architecture, error) {
+func (p Apps) Pack(path, name string, wanted []argonv1.Architecture, w io.Writer) (image.AppInfo, error) {
 	limit, err := newUnpackLimit(p.settings(), p.spool)
 	if err != nil {
-		return nil, err
+		return image.AppInfo{}, err
 	}
 	found, err := writeAll(w, wanted, func(architecture string) (*rootfs.Image, error) {
 		return rootfs.Load(path, rootfs.LoadOptions{Architecture: architecture, Name: name, Spool: p.spool, MaxSpoolBytes: limit.bytes})
 	})
 	if err != nil {
-		return nil, limit.explain(err)
+		return image.AppInfo{}, limit.explain(err)
 	}
 	return found, nil
 }
 
 // Pull implements image.Apps.
-func (p Apps) Pull(ctx context.Context, reference string, wanted []argonv1.Architecture, w io.Writer) ([]argonv1.Architecture, error) {
-	return writeAll(w, wanted, func(architecture string) (*rootfs.Image, error) {
-		return rootfs.Pull(ctx, reference, architecture, p.transport)
-	})
+func (p Apps) Pull(ctx context.Context, reference string, login image.Login, wanted []argonv1.Architecture, w io.Writer) (image.AppInfo, error) {
+	r, err := p.registry(login)
+	if err != nil {
+		return image.AppInfo{}, err
+	}
+	return writeAll(w, wanted, func(architecture string) (*rootfs.Image, error) { return r.Pull(ctx, reference, architecture) })
 }
 
-// writeAll is like rootfs.WriteAll, with the API's names for architectures.
-func writeAll(w io.Writer, wanted []argonv1.Architecture, open func(string) (*rootfs.Image, error)) ([]argonv1.Architecture, error) {
+// Digest implements image.Registries.
+func (p Apps) Digest(ctx context.Context, reference string, login image.Login) (string, error) {
+	r, err := p.registry(login)
+	if err != nil {
+		return "", err
+	}
+	return r.Digest(ctx, reference)
+}
+
+// CheckLogin implements image.Registries.
+func (p Apps) CheckLogin(ctx context.Context, host string, login image.Login) error {
+	r, err := p.registry(login)
+	if err != nil {
+		return err
+	}
+	return r.CheckLogin(ctx, host)
+}
+
+func (p Apps) registry(login image.Login) (r rootfs.Registry, err error) {
+	r = rootfs.Registry{Transport: p.transport, Login: login}
+	if login.CAPEM != "" {
+		r.Transport, err = p.transport.WithCA(login.CAPEM)
+	}
+	return r, err
+}
+
+// writeAll is like rootfs.WriteAll, but describes the image in the API's terms.
+func writeAll(w io.Writer, wanted []argonv1.Architecture, open func(string) (*rootfs.Image, error)) (info image.AppInfo, err error) {
 	var names []string
 	for _, a := range wanted {
 		names = append(names, record.GoArchitecture(a))
 	}
-	found, err := rootfs.WriteAll(w, names, open)
-	return slices.DeleteFunc(slices.Clone(wanted), func(a argonv1.Architecture) bool { return !slices.Contains(found, record.GoArchitecture(a)) }), err
+	found, err := rootfs.WriteAll(w, names, func(architecture string) (*rootfs.Image, error) {
+		img, err := open(architecture)
+		if err != nil {
+			return nil, err
+		}
+		if info.Config == nil {
+			info, err = describe(img)
+		} else if info.Digest != img.SourceDigest {
+			err = errors.New("the tag changed during the pull: try again")
+		}
+		if err != nil {
+			return nil, errors.Join(err, img.Close())
+		}
+		return img, nil
+	})
+	info.Architectures = slices.DeleteFunc(slices.Clone(wanted), func(a argonv1.Architecture) bool { return !slices.Contains(found, record.GoArchitecture(a)) })
+	return info, err
 }

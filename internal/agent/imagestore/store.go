@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"os"
 
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/volume/replica"
@@ -36,8 +36,13 @@ func (c Store) Has(_ context.Context, imageID string) (bool, error) {
 // Remove implements agent/image.Storage. It keeps an image that local replicas still read from.
 func (c Store) Remove(_ context.Context, imageID string) error {
 	return c.Replicas.RemoveImage(imageID, func() error {
-		return errors.Join(c.Images.Remove(imageID), os.RemoveAll(c.Apps.path(imageID)))
+		return errors.Join(c.Images.Remove(imageID), rootfs.Remove(c.Apps.path(imageID)))
 	})
+}
+
+// RemoveTree implements agent/image.Storage.
+func (c Store) RemoveTree(_ context.Context, imageID string) error {
+	return rootfs.Remove(c.Apps.path(imageID))
 }
 
 // Fetch implements agent/image.Storage. It tries the servers in order until one delivers a complete

@@ -27,7 +27,7 @@ func containerOf(st *catalog.State, m *argonv1.Machine) *hypervisor.Container {
 	}
 	is.Health = healthOf(st, m)
 	for _, at := range c.GetMounts() {
-		is.Mounts = append(is.Mounts, hypervisor.Mount{Path: at.GetPath(), ReadOnly: at.GetReadOnly(), FileSystem: at.GetFileSystem()})
+		is.Mounts = append(is.Mounts, hypervisor.Mount{Path: at.GetPath(), ReadOnly: at.GetReadOnly(), FileSystem: at.GetFileSystem(), NoCopy: at.GetNoCopy(), SubPath: at.GetSubPath()})
 	}
 	return is
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -33,11 +34,17 @@ func admitStarts(waiting []string, priority func(id string) int, begun []time.Ti
 	return waiting[:min(len(waiting), max(limit, 0))]
 }
 
+// mayBeBooting reports whether a workload's last start can still count against the start limit. A
+// container has no firmware or kernel, so it stops counting as soon as its guest exists.
+func mayBeBooting(m *argonv1.Machine, hasGuest bool) bool {
+	return m.GetKind() != record.KindContainer || !hasGuest
+}
+
 // planStarts adds the start jobs that the start limit admits.
 func (p *Pass) planStarts() {
 	var begun []time.Time
 	for id, local := range p.rc.table.machines {
-		if _, waits := p.starts[id]; !waits {
+		if _, waits := p.starts[id]; !waits && mayBeBooting(p.plan.State.Machines.Get(id), len(local.guests) > 0) {
 			begun = append(begun, local.lastStart)
 		}
 	}

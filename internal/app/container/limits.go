@@ -3,6 +3,7 @@ package container
 import (
 	"cmp"
 
+	"github.com/argon-cluster/argon/internal/app/container/runc"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/runopts"
 )
@@ -19,9 +20,10 @@ const (
 	helperTasks, volumeTasks = 64, 32
 )
 
-// setDefaults fills in the limits and variables that s leaves unset.
+// setDefaults fills in the limits and variables that s leaves unset, and adds its user to LargeIDs.
 func (s *Spec) setDefaults() {
 	s.LayerBytes = cmp.Or(s.LayerBytes, DefaultLayerBytes)
+	s.LargeIDs = runc.LargeIDs(s.User, s.Groups, s.LargeIDs)
 	s.PidsLimit = cmp.Or(s.PidsLimit, DefaultPidsLimit)
 	s.ShmBytes = cmp.Or(s.ShmBytes, runopts.DefaultShmBytes(s.Limits.MemoryBytes))
 	s.Env = append([]string{"HOSTNAME=" + s.NodeName()}, s.Env...) // the last value of a variable applies

@@ -1,7 +1,9 @@
 package container
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -23,9 +25,10 @@ import (
 
 const (
 	// ownNetworkArg follows the directory in the arguments of a shim that must replace its network
-	// namespace. The remaining arguments name sysctls without which the shim keeps its namespace.
+	// namespace. Spec.LargeIDs follows, as JSON. The remaining arguments name sysctls
+	// without which the shim keeps its namespace.
 	ownNetworkArg = "own-network"
-	// usersVariable tells the re-executed shim the container's first host user ID, and the file
+	// usersVariable tells the re-executed shim the container's runc.Users, as JSON, and the file
 	// descriptor that reserves the range.
 	usersVariable = "ARGON_CONTAINER_USERS"
 )
@@ -33,23 +36,28 @@ const (
 // networkArgs returns the shim's arguments after the directory. A container with shares never owns
 // its network, because it could then forge the replies that the host kernel's NFS client receives.
 func (s *Spec) networkArgs() []string {
+	large, _ := json.Marshal(s.LargeIDs) // numbers always encode
 	switch {
 	case s.UsesHostIDs():
 		return nil
 	case s.HasCapability("NET_ADMIN"):
-		return []string{ownNetworkArg}
+		return []string{ownNetworkArg, string(large)}
 	case !s.HasCapability("NET_RAW"):
 		return nil
 	}
 	// Linux 6.1 hides net.core in a container's own namespace. An explicit sysctl takes precedence over
 	// a default capability.
-	return append([]string{ownNetworkArg}, slices.Sorted(maps.Keys(s.Sysctls))...)
+	return append([]string{ownNetworkArg, string(large)}, slices.Sorted(maps.Keys(s.Sysctls))...)
 }
 
 // reexecInOwnNetwork restarts the shim in a network namespace that the container owns. args starts
 // with ownNetworkArg. It returns nil only if that namespace would lack a required sysctl.
 func reexecInOwnNetwork(dir string, args []string) error {
-	users, lock, err := allocateUsers(dir)
+	var large []uint32
+	if len(args) < 2 || json.Unmarshal([]byte(args[1]), &large) != nil {
+		return fmt.Errorf("invalid shim arguments %q", args)
+	}
+	users, lock, err := allocateUsers(dir, large)
 	if err != nil {
 		return err
 	}
@@ -60,7 +68,7 @@ func reexecInOwnNetwork(dir string, args []string) error {
 	}
 	defer ns.Close()
 	return nsenter.Do(ns, func() error {
-		if slices.ContainsFunc(args[1:], isMissingSysctl) {
+		if slices.ContainsFunc(args[2:], isMissingSysctl) {
 			return nil
 		}
 		// The shim must die with the supervisor, and only its first thread has that setting.
@@ -70,7 +78,8 @@ func reexecInOwnNetwork(dir string, args []string) error {
 		if _, err := unix.FcntlInt(lock.Fd(), unix.F_SETFD, 0); err != nil {
 			return fmt.Errorf("keep the user ID reservation open: %w", err)
 		}
-		env := append(os.Environ(), fmt.Sprintf("%s=%d %d", usersVariable, users.First, lock.Fd()))
+		encoded, _ := json.Marshal(users) // numbers always encode
+		env := append(os.Environ(), fmt.Sprintf("%s=%s %d", usersVariable, encoded, lock.Fd()))
 		return fmt.Errorf("re-execute shim: %w", unix.Exec(os.Args[0], os.Args[:len(os.Args)-len(args)], env))
 	})
 }
@@ -93,8 +102,8 @@ func newNetworkNamespace(users runc.Users) (*os.File, error) {
 	return ns, errors.Join(err, os.NewSyscallError("unmount /proc", unix.Unmount("/proc", unix.MNT_DETACH)))
 }
 
-func allocateUsers(dir string) (runc.Users, *os.File, error) {
-	return runc.AllocateUsers(filepath.Join(filepath.Dir(dir), usersFile), filepath.Base(dir))
+func allocateUsers(dir string, large []uint32) (runc.Users, *os.File, error) {
+	return runc.AllocateUsers(filepath.Join(filepath.Dir(dir), usersFile), filepath.Base(dir), large...)
 }
 
 // reserveUsers allocates the container's host user IDs, or takes over the allocation of
@@ -102,11 +111,13 @@ func allocateUsers(dir string) (runc.Users, *os.File, error) {
 func (k *shimState) reserveUsers(dir string) (lock *os.File, err error) {
 	inherited := os.Getenv(usersVariable)
 	if k.ownsNetwork = inherited != ""; !k.ownsNetwork {
-		k.users, lock, err = allocateUsers(dir)
+		k.users, lock, err = allocateUsers(dir, k.spec.LargeIDs)
 		return lock, err
 	}
 	var fd int
-	if _, err := fmt.Sscan(inherited, &k.users.First, &fd); err != nil {
+	var encoded []byte
+	_, err = fmt.Sscan(inherited, &encoded, &fd)
+	if err = cmp.Or(err, json.Unmarshal(encoded, &k.users)); err != nil {
 		return nil, fmt.Errorf("parse %s: %w", usersVariable, err)
 	}
 	unix.CloseOnExec(fd)

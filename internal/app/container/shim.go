@@ -96,7 +96,9 @@ func runContainer(dir string, networkArgs []string, log io.Writer) (_ Exit, err 
 		return Exit{}, err
 	}
 	k := &shimState{spec: o.Spec, log: log, exited: make(chan struct{})}
-	if !k.spec.UsesHostIDs() {
+	if k.spec.UsesHostIDs() {
+		k.users = runc.HostUsers(k.spec.LargeIDs)
+	} else {
 		lock, err := k.reserveUsers(dir)
 		if err != nil {
 			return Exit{}, err

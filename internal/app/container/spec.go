@@ -27,6 +27,8 @@ type Spec struct {
 	// Root is the directory of the unpacked image (see rootfs). It is never written, so many
 	// containers can share it.
 	Root string `json:"root"`
+	// LargeIDs lists the user and group IDs above 65535 that the image uses.
+	LargeIDs []uint32 `json:"large_ids,omitempty"`
 	// Args is the command and its arguments.
 	Args []string `json:"args"`
 	// Env is the environment, as NAME=VALUE entries.
@@ -107,6 +109,10 @@ type Mount struct {
 	ReadOnly bool   `json:"read_only,omitempty"`
 	// FileSystem is ext4 (the default) or xfs.
 	FileSystem string `json:"file_system,omitempty"`
+	// NoCopy keeps an empty volume from being seeded with the image's files.
+	NoCopy bool `json:"no_copy,omitempty"`
+	// SubPath is the directory of the volume to mount. Empty means its root.
+	SubPath string `json:"sub_path,omitempty"`
 }
 
 // File is a file injected into a container.

@@ -171,7 +171,7 @@ func contextUntil(done <-chan struct{}) context.Context {
 // specOf converts a guest's spec to a container spec.
 func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spec {
 	is := container.Spec{
-		ID: s.ID, Root: image.Root, Args: argsOf(s.Container, image),
+		ID: s.ID, Root: image.Root, LargeIDs: image.LargeIDs, Args: argsOf(s.Container, image),
 		Env:     slices.Concat(image.Config.Env, service.Environment, s.Container.Environment),
 		WorkDir: filepath.Join("/", cmp.Or(s.Container.WorkDir, image.Config.WorkingDir)), User: cmp.Or(s.Container.User, image.Config.User),
 		Hostname: s.Name, ReadOnly: s.Container.ReadOnly, Terminal: s.Container.Terminal, StopSignal: cmp.Or(s.Container.StopSignal, image.Config.StopSignal),
@@ -195,7 +195,7 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 	for i, d := range s.Disks {
 		if i < len(s.Container.Mounts) {
 			m := s.Container.Mounts[i]
-			is.Mounts = append(is.Mounts, container.Mount{Source: d.Socket, Target: m.Path, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem})
+			is.Mounts = append(is.Mounts, container.Mount{Source: d.Socket, Target: m.Path, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, NoCopy: m.NoCopy, SubPath: m.SubPath})
 		}
 	}
 	return is

@@ -103,7 +103,7 @@ Scaling down removes the highest-numbered instances.`,
 // changeApp calls the "change" function to modify an app's spec, and waits until the app's
 // instances match the new spec.
 func changeApp(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, f output.Format, change func(*argonv1.AppSpec)) error {
-	revision, err := setApp(ctx, c, &argonv1.SetAppRequest{Name: name}, func(s *argonv1.AppSpec) error {
+	revision, err := setApp(ctx, sess, c, &argonv1.SetAppRequest{Name: name}, func(s *argonv1.AppSpec) error {
 		change(s)
 		return nil
 	})
@@ -115,7 +115,7 @@ func changeApp(ctx context.Context, sess *session.Session, c *client.Client, nam
 
 // setApp reads the app that req names and calls the "change" function to modify its spec. It
 // returns the revision to which the instances are updated.
-func setApp(ctx context.Context, c *client.Client, req *argonv1.SetAppRequest, change func(*argonv1.AppSpec) error) (revision uint32, err error) {
+func setApp(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.SetAppRequest, change func(*argonv1.AppSpec) error) (revision uint32, err error) {
 	now, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: req.GetName()})
 	if err != nil {
 		return 0, err
@@ -126,6 +126,7 @@ func setApp(ctx context.Context, c *client.Client, req *argonv1.SetAppRequest, c
 	}
 	req.Spec, req.Revision = g.GetSpec(), g.GetMeta().GetRevision()
 	set, err := client.Call(ctx, c.Apps.SetApp, req)
+	sess.Warn(set.GetWarnings())
 	return set.GetApp().GetApp().GetRevision(), err
 }
 

@@ -5,7 +5,7 @@ import "github.com/argon-cluster/argon/internal/cli/command"
 // flagGroups are the headings under which the help of `argon app run` and `argon app update` lists
 // flags.
 var flagGroups = []command.FlagGroup{
-	{Title: "Container", Flags: []string{"image", "entrypoint", "remove-entrypoint", "workdir", "env", "env-file", "remove-env", "init", "terminal", "stdin-open", "stop-signal"}},
+	{Title: "Container", Flags: []string{"image", "pull", "entrypoint", "remove-entrypoint", "workdir", "env", "env-file", "remove-env", "init", "terminal", "stdin-open", "stop-signal"}},
 	{Title: "Privileges", Flags: []string{"user", "group-add", "remove-group", "read-only", "no-new-privileges", "cap-add", "remove-cap", "cap-drop", "remove-cap-drop", "device", "remove-device"}},
 	{Title: "Kernel settings and tmpfs", Flags: []string{"shm-size", "tmpfs", "remove-tmpfs", "ulimit", "remove-ulimit", "sysctl", "remove-sysctl"}},
 	{Title: "Host names and DNS", Flags: []string{"hostname", "domainname", "add-host", "remove-host", "dns", "remove-dns", "dns-search", "remove-dns-search", "dns-option", "remove-dns-option"}},

@@ -74,15 +74,17 @@ values of --env.`,
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
-		image, imported, err := imagecmd.ResolveApp(ctx, sess, c, flags.source(cmd, args), args[0])
+		image, imported, err := imageSource(flags.source(cmd, args), args[0], flags.pull).Resolve(ctx, sess, c)
 		if err != nil {
 			return err
 		}
 		req.Spec.Template.Container.ImageId = image
-		if _, err := session.CallWithProgress(ctx, sess, "creating app "+req.GetName(), c.Apps.CreateApp, req); err != nil {
+		res, err := session.CallWithProgress(ctx, sess, "creating app "+req.GetName(), c.Apps.CreateApp, req)
+		if err != nil {
 			imagecmd.RemoveUnused(ctx, sess, c, imported)
 			return err
 		}
+		sess.Warn(res.GetWarnings())
 		return awaitApp(ctx, sess, c, req.GetName(), wait, *f)
 	})
 	command.GroupFlags(cmd, flagGroups)
@@ -138,15 +140,13 @@ With --timeout, the command keeps waiting for a paused update.
 		if err != nil {
 			return err
 		}
-		image, imported := "", ""
-		if source := flags.source(cmd, args); source != "" {
-			if image, imported, err = imagecmd.ResolveApp(ctx, sess, c, source, args[0]); err != nil {
-				return err
-			}
+		image, imported, err := resolveUpdate(ctx, sess, c, imageSource(flags.source(cmd, args), args[0], flags.pull))
+		if err != nil {
+			return err
 		}
 		req.Name, req.DeletionProtection = args[0], cliflag.ProtectionChange(cmd)
 		var volumes []*argonv1.AppVolume
-		revision, err := setApp(ctx, c, req, func(s *argonv1.AppSpec) error {
+		revision, err := setApp(ctx, sess, c, req, func(s *argonv1.AppSpec) error {
 			if image != "" {
 				s.Template.Container.ImageId = image
 			}
@@ -173,6 +173,7 @@ With --timeout, the command keeps waiting for a paused update.
 // appFlags holds the flags that define an app's spec.
 type appFlags struct {
 	options                       optionFlags
+	pull                          argonv1.PullPolicy
 	image                         string
 	instances                     instancesFlag
 	singleton, readOnly, terminal bool
@@ -201,7 +202,7 @@ type appFlags struct {
 func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	p.memory = cliflag.MemorySize(256 << 20)
 	f := cmd.Flags()
-	f.StringVar(&p.image, "image", "", "container image to run: an image name or a local file, as `IMAGE|FILE`")
+	f.StringVar(&p.image, "image", "", "container image to run: an image name, a registry reference or a local file, as `IMAGE|FILE`")
 	f.Var(&p.instances, "instances", "number of instances, or all for one on every server (default 1)")
 	f.BoolVar(&p.singleton, "singleton", false, "run exactly one instance, named after the app; two never run at the same time")
 	workload.AddPublish(cmd, &p.ports)
@@ -248,6 +249,7 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringVar(&p.tasks.Schedule, "schedule", "", "run the job on a cron `SCHEDULE`, such as \"0 3 * * *\"")
 	f.StringVar(&p.tasks.TimeZone, "time-zone", "", "time zone for --schedule, such as Europe/Berlin (default UTC)")
 	f.BoolVar(&p.tasks.Replace, "replace", false, "if a cron job is still running at its next scheduled time, replace that run instead of skipping the new one")
+	imagecmd.AddPullFlag(cmd, &p.pull)
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
 	completion.Flag(sess, cmd, "messaging-group", appNames)

@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
@@ -118,12 +119,14 @@ type input struct {
 	paths    []string
 	prune    bool
 	selector map[string]string
+	pull     argonv1.PullPolicy
 }
 
 func (in *input) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringArrayVarP(&in.paths, "file", "f", nil, "read documents from `FILE|DIR`, or - for standard input (repeatable)")
 	cmd.Flags().BoolVar(&in.prune, "prune", false, "remove resources that match --selector and are not in the files")
 	cmd.Flags().StringToStringVarP(&in.selector, "selector", "l", nil, "prune only resources with the label `KEY=VALUE` (repeatable)")
+	imagecmd.AddPullFlag(cmd, &in.pull)
 	completion.Files(cmd, "file")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
@@ -145,7 +148,7 @@ func (in *input) plan(ctx context.Context, sess *session.Session, c *client.Clie
 	if err != nil {
 		return nil, nil, err
 	}
-	plan, err := client.Call(ctx, c.Resources.PlanApply, &argonv1.PlanApplyRequest{Files: files, PruneSelector: in.selector})
+	plan, err := planWithArchives(ctx, c, &argonv1.PlanApplyRequest{Pull: in.pull, Files: files, PruneSelector: in.selector})
 	if err != nil {
 		return nil, nil, confirm.ExplainProtection(err)
 	}

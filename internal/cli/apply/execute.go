@@ -13,11 +13,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/app"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
-	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
 	"github.com/argon-cluster/argon/internal/cli/machine"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/image"
 )
 
 // Execute carries out the changes that `argon apply` has planned. It imports the images, runs the
@@ -25,10 +23,11 @@ import (
 // because they may refer to app instances. Execute removes no resources.
 func Execute(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, plan *argonv1.PlanApplyResponse, wait cliflag.Wait) error {
 	var first, deferred []*argonv1.ApplyStep
-	for _, s := range plan.GetSteps() { // import first, so that a failed import changes nothing
-		if err := importImage(ctx, sess, c, s); err != nil {
-			return fmt.Errorf("%s: %w", s.GetLocation(), err)
-		}
+	steps, err := prepareImages(ctx, sess, c, files, plan.GetSteps())
+	if err != nil {
+		return err
+	}
+	for _, s := range steps {
 		if s.GetDeferred() {
 			deferred = append(deferred, s)
 		} else {
@@ -44,19 +43,6 @@ func Execute(ctx context.Context, sess *session.Session, c *client.Client, files
 		}
 	}
 	return runSteps(ctx, sess, c, files, deferred)
-}
-
-// importImage imports the image that an apply step needs, if necessary, and stores the image's name
-// in the step.
-func importImage(ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.ApplyStep) (err error) {
-	switch i := s.GetImage(); {
-	case i == nil:
-	case i.GetFormat() == "":
-		i.Name, err = imagecmd.Resolve(ctx, sess, c, i.GetSource())
-	default:
-		i.Name, _, err = imagecmd.ImportApp(ctx, sess, c, image.Format(i.GetFormat()), i.GetSource(), s.GetResource().GetName())
-	}
-	return err
 }
 
 // runSteps asks the server to run steps, and shows the progress.

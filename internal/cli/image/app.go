@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -30,62 +29,66 @@ func FileSource(path string) string {
 	return "." + string(filepath.Separator) + filepath.Clean(path)
 }
 
-// ResolveApp returns the name of the cluster's image for the given source, which is an image name,
-// a local file or a registry reference. If the cluster has no such image, ResolveApp imports it
-// first. The second result repeats the name if the image was imported, and is empty otherwise.
-func ResolveApp(ctx context.Context, sess *session.Session, c *client.Client, source, app string) (name, imported string, err error) {
-	return ImportApp(ctx, sess, c, image.App, source, app)
+// AppSource describes the image that a workload runs.
+type AppSource struct {
+	// Source is an image name, a local file, an https URL or a registry reference.
+	Source string
+	// Format is image.App for containers, or image.AppDisk for machines.
+	Format image.Format
+	Pull   argonv1.PullPolicy
+	// Workload is the name of the app or machine. An image from a file is named after it.
+	Workload string
 }
 
-// ImportApp is like ResolveApp, but takes the image format: image.App for containers, or
-// image.AppDisk for machines.
-func ImportApp(ctx context.Context, sess *session.Session, c *client.Client, format image.Format, source, app string) (name, imported string, err error) {
-	list, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
-	if err != nil {
-		return "", "", err
-	}
-	name, source = findImage(list, format, source)
-	if name != "" {
-		return name, "", nil
-	}
-	header := &argonv1.ImportImageRequest_Header{Format: string(format), Name: app}
-	data, err := OpenApp(sess, source, header)
+// Resolve returns the name of the cluster's image for the source, and imports the image first if
+// necessary. The second result repeats the name if the image was imported, and is empty otherwise.
+func (a AppSource) Resolve(ctx context.Context, sess *session.Session, c *client.Client) (name, imported string, err error) {
+	header := &argonv1.ImportImageRequest_Header{Format: string(a.Format), Name: a.Workload, Automatic: true}
+	data, err := OpenApp(sess, a.Source, header)
 	if err != nil {
 		return "", "", fmt.Errorf("app: %w", err)
 	}
 	defer data.Close()
-	if header.GetUrl() != "" {
-		header.Name = fetch.ImageName(strings.TrimPrefix(header.GetSource(), image.RegistryScheme))
+	if strings.HasPrefix(header.GetUrl(), image.RegistryScheme) {
+		return a.resolveReference(ctx, sess, c)
 	}
-	taken := func(i *argonv1.Image) bool { return i.GetMeta().GetName() == header.GetName() }
-	for n, name := 2, header.GetName(); slices.ContainsFunc(list, taken); n++ {
-		header.Name = fmt.Sprintf("%s-%d", name, n)
+	if header.GetUrl() != "" {
+		header.Name = fetch.ImageName(header.GetSource())
 	}
 	name, err = importNamed(ctx, sess, c, header, data)
 	return name, name, err
 }
 
-// findImage looks up source among the cluster's images and returns the name of the matching image.
-// If there is no match, the result "from" says where to import the image from. That is normally
-// source itself. However, a machine's disk is built from the cluster's container image for that
-// source, if such an image exists.
-func findImage(list []*argonv1.Image, format image.Format, source string) (name, from string) {
-	from = source
+// resolveReference resolves an image name or a registry reference.
+func (a AppSource) resolveReference(ctx context.Context, sess *session.Session, c *client.Client) (name, imported string, err error) {
+	res, err := pull(ctx, sess, c, &argonv1.PullImageRequest{Reference: a.Source, Pull: a.Pull})
+	if err != nil {
+		return "", "", err
+	}
+	name = res.GetImage().GetMeta().GetName()
+	if res.GetImported() {
+		imported = name
+	}
+	if a.Format == image.App || res.GetImage().GetSourceFormat() == string(a.Format) {
+		return name, imported, nil
+	}
+	// A machine's disk is built once from each container image.
+	if disk, err := WithDigest(ctx, c, a.Format, "sha256:"+res.GetImage().GetSha256()); disk != "" || err != nil {
+		return disk, "", err
+	}
+	a.Source = image.ClusterScheme + name
+	return a.Resolve(ctx, sess, c)
+}
+
+// WithDigest returns the name of an image with the given format and source digest, or "".
+func WithDigest(ctx context.Context, c *client.Client, format image.Format, digest string) (string, error) {
+	list, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
 	for _, i := range list {
-		name, has, pulled := i.GetMeta().GetName(), image.Format(i.GetSourceFormat()), i.GetSource() == image.RegistryScheme+source
-		switch {
-		case has == format && (name == source || pulled), name == source && format == image.App:
-			return name, ""
-		case name == source, pulled && has == image.App:
-			from = image.ClusterScheme + name
+		if i.GetSourceDigest() == digest && i.GetSourceFormat() == string(format) && !i.GetRemoving() {
+			return i.GetMeta().GetName(), nil
 		}
 	}
-	for _, i := range list {
-		if from != source && i.GetSource() == from && i.GetSourceFormat() == string(format) {
-			return i.GetMeta().GetName(), ""
-		}
-	}
-	return "", from
+	return "", err
 }
 
 // RemoveUnused removes an image that was imported for an app whose creation then failed. It does
@@ -111,7 +114,7 @@ func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRe
 	switch {
 	case err == nil && about.IsDir():
 		return nil, fmt.Errorf("%s is a directory: create a tarball of it, for example with `tar -C %s -czf files.tar.gz .`", source, source)
-	case err == nil && (isPath || isArchiveName(source)):
+	case err == nil && image.IsLocalFile(source):
 		data, err := transfer.OpenSource(sess, source)
 		if err != nil {
 			return nil, err
@@ -128,11 +131,4 @@ func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRe
 	}
 	header.Url, header.Source = image.RegistryScheme+source, fetch.Redact(image.RegistryScheme+source)
 	return nothing, nil
-}
-
-// isArchiveName reports whether a name has the extension of a tar archive. Other bare names, such
-// as "nginx", refer to a registry image even if a local file has that name.
-func isArchiveName(name string) bool {
-	ext := filepath.Ext(name)
-	return ext == ".tar" || ext == ".tgz" || filepath.Ext(strings.TrimSuffix(name, ext)) == ".tar"
 }

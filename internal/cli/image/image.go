@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -31,41 +32,46 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	return command.Group("image", "Manage disk and container images",
 		`  argon image import debian ./debian-12.qcow2
   argon image ls`,
-		importCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), removeCommand(sess))
+		importCommand(sess), pullCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), removeCommand(sess), pruneCommand(sess))
 }
 
 func importCommand(sess *session.Session) *cobra.Command {
 	header := &argonv1.ImportImageRequest_Header{}
 	cmd := &cobra.Command{
-		Use:   "import NAME FILE|URL|-",
-		Short: "Import a disk image from a file, a URL or standard input",
-		Long: `Imports a disk image: qcow2, raw, vmdk, vdi, vhdx, or an OVA with one disk,
-optionally compressed with gzip, xz, zstd or bzip2. The source is a file on this
-host ("-" is standard input) or a URL, which the server downloads. The URL must
-be https, or http if --sha256 is given. The memory size and vCPU count in an OVA
-become the defaults for machines that are created from the image.`,
+		Use:   "import NAME FILE...|URL|-",
+		Short: "Import an image from a file, a URL or standard input",
+		Long: `Imports a disk image, or a container image from a "docker save" archive, an OCI
+archive or oci://REFERENCE. Apps can then use the archive's tags without a
+registry. The source is a local file ("-" is standard input) or a URL, which the
+server downloads. The URL must be https, or http if --sha256 is given. An OVA's
+memory size and vCPU count become the defaults for new machines.
+
+` + transfer.DiskFormatsHelp,
 		Example: `  argon image import debian ./debian-12.qcow2
   argon image import debian https://example.org/debian-12.qcow2 --sha256 9f86d0...
   argon image import appliance ./appliance.ova
+  docker save web:1.0 | argon image import web -
   ssh old cat /dev/sda | argon image import old - --format raw`,
-		Args:              command.Takes("NAME", "FILE|URL|-"),
+		Args:              transfer.NameAndFiles("FILE|URL|-"),
 		ValidArgsFunction: completion.ThenFiles(sess, nil),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&header.Format, "format", "", "image format: "+strings.Join(transfer.ImageFormats, ", ")+", or kernel or initrd for direct kernel boot (default: autodetected)")
-	completion.Words(cmd, "format", slices.Concat(transfer.ImageFormats, bootFormats)...)
+	cmd.Flags().StringVar(&header.Format, "format", "", "image format: "+strings.Join(transfer.ImageFormats, ", ")+", app for a container image, or kernel or initrd for direct kernel boot (default: autodetected)")
+	completion.Words(cmd, "format", slices.Concat(transfer.ImageFormats, otherFormats)...)
 	cmd.Flags().Var((*cliflag.Architecture)(&header.Architecture), "arch", "CPU architecture of the image, such as aarch64 (default: detected where possible)")
 	completion.Words(cmd, "arch", cliflag.Architectures()...)
 	cmd.Flags().StringVar(&header.Sha256, "sha256", "", "expected SHA-256 checksum of the file; the import fails on a mismatch")
+	var disk transfer.Disk
+	disk.AddFlag(cmd)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
-		if slices.Contains(bootFormats, header.Format) {
+		if slices.Contains(otherFormats, header.Format) {
 			return nil
 		}
 		return transfer.CheckImageFormat(cmd, header.Format)
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		header.Name = args[0]
-		data, err := Open(sess, args[1], header)
+		header.Name, disk.Paths = args[0], args[1:]
+		data, err := openAny(ctx, sess, c, disk, header)
 		if err != nil {
 			return fmt.Errorf("image import: %w", err)
 		}
@@ -76,13 +82,33 @@ become the defaults for machines that are created from the image.`,
 		if err != nil {
 			return err
 		}
+		sess.Warn(image.GetConfig().GetWarnings())
 		return output.PrintOne(sess.Out, *f, image, imageColumns(sess))
 	})
 	return cmd
 }
 
-// bootFormats are the image formats for direct kernel boot.
-var bootFormats = []string{string(image.Kernel), string(image.Initrd)}
+// otherFormats are the formats of images that are not disks.
+var otherFormats = []string{string(image.App), string(image.Kernel), string(image.Initrd)}
+
+// openAny is like Open, but also accepts registry references and disks that need converting.
+func openAny(ctx context.Context, sess *session.Session, c *client.Client, disk transfer.Disk, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
+	switch source := disk.Paths[0]; {
+	case len(disk.Paths) > 1 || disk.Number > 0:
+	case strings.HasPrefix(source, image.RegistryScheme):
+		header.Url, header.Format = source, cmp.Or(header.GetFormat(), string(image.App))
+		return http.NoBody, nil
+	case strings.Contains(source, "://"):
+		return Open(sess, source, header)
+	}
+	disk.Format, disk.SHA256 = header.GetFormat(), header.GetSha256()
+	data, err := disk.Open(ctx, sess, c)
+	if err != nil {
+		return nil, err
+	}
+	header.Source, header.SizeBytes, header.Format, header.Sha256 = data.Name, data.Size, disk.Format, disk.SHA256
+	return data, nil
+}
 
 // Open opens the source of a disk image and fills in the header's source fields. For a URL the
 // reader is empty, because the server downloads the image.
@@ -146,7 +172,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
-		Short:             "Show an image and the servers that store it",
+		Short:             "Show an image, its configuration and the servers that store it",
 		Example:           "  argon image show debian",
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.ImageNames),
@@ -161,7 +187,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return output.ShowOne(sess.Out, *f, res.GetImage(), imageColumns(sess), imageDetails(servers))
+		return output.ShowOne(sess.Out, *f, res.GetImage(), imageColumns(sess), append(imageDetails(servers), configDetails(res.GetImage())...))
 	})
 	return cmd
 }

@@ -37,7 +37,7 @@ func Resolve(ctx context.Context, sess *session.Session, c *client.Client, image
 		}
 	}
 	header := &argonv1.ImportImageRequest_Header{Name: name}
-	data, err := Open(sess, image, header)
+	data, err := openAny(ctx, sess, c, transfer.Disk{Paths: []string{image}}, header)
 	if err != nil {
 		return "", fmt.Errorf("machine create: %w", err)
 	}

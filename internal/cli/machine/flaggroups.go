@@ -22,5 +22,5 @@ var flagGroups = []command.FlagGroup{
 // runFlagGroups are the flag headings in the help of `argon machine run`. That command needs its
 // own headings because its --user flag does not belong under cloud-init.
 var runFlagGroups = append([]command.FlagGroup{
-	{Title: "Container", Flags: []string{"image", "entrypoint", "user", "workdir", "env", "env-file", "env-secret", "secret"}},
+	{Title: "Container", Flags: []string{"image", "pull", "entrypoint", "user", "workdir", "env", "env-file", "env-secret", "secret"}},
 }, flagGroups...)

@@ -59,7 +59,8 @@ The kernel comes from the server that handles the request, which must have one.`
 		return err
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		disk, imported, err := imagecmd.ImportApp(ctx, sess, c, image.AppDisk, req.GetImage(), args[0])
+		source := imagecmd.AppSource{Source: req.GetImage(), Format: image.AppDisk, Pull: flags.pull, Workload: args[0]}
+		disk, imported, err := source.Resolve(ctx, sess, c)
 		if err != nil {
 			return err
 		}
@@ -81,6 +82,8 @@ const defaultRunDisk = 10 << 30
 
 // runFlags configures a machine and the process that it runs.
 type runFlags struct {
+	pull argonv1.PullPolicy
+
 	createFlags
 	image               string
 	container           argonv1.Container
@@ -94,7 +97,7 @@ func (r *runFlags) add(sess *session.Session, cmd *cobra.Command) {
 	r.disk.Bytes = defaultRunDisk
 	r.addCommon(sess, cmd)
 	f := cmd.Flags()
-	f.StringVar(&r.image, "image", "", "container image to run: an image name or a local file, as `IMAGE|FILE`")
+	f.StringVar(&r.image, "image", "", "container image to run: an image name, a registry reference or a local file, as `IMAGE|FILE`")
 	f.Var(&r.disk, "disk", "size of the thin-provisioned disk; a plain number means GiB")
 	r.env.Add(cmd)
 	f.StringVar(&r.entrypoint, "entrypoint", "", workload.EntrypointUsage)
@@ -102,6 +105,7 @@ func (r *runFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringVar(&r.container.WorkDir, "workdir", "", "working directory `DIR` (default: the image's)")
 	secret.AddFlags(cmd, &r.secrets, &r.envSecrets)
 	f.StringArrayVar(&r.volumes, "volume", nil, "mount a volume, as `NAME:PATH[,OPTION...]`, such as data:/var/data,size=20GiB (repeatable)")
+	imagecmd.AddPullFlag(cmd, &r.pull)
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
 	_ = f.MarkHidden("firmware") // the disk is built for one firmware
 }

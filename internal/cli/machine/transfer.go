@@ -39,7 +39,7 @@ images, with the boot disk first; an OVA, an XVA, a Proxmox VE backup or an
 Incus export; or a libvirt XML, xl or OVF file with its disks. Their settings
 for vCPUs, memory, firmware, hardware and NICs become the defaults.
 
-A disk may be in any image format (see "argon image import") or a VHD. List its
+A disk may be in any image format (see "argon image import"). List its
 backing files, parents and extents too, because no other file is read.
 
 With --ssh, the disks are copied from a running host (P2V). The host needs sh,

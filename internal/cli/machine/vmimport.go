@@ -3,17 +3,14 @@ package machine
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/netip"
-	"os"
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
@@ -29,10 +26,10 @@ import (
 // importFiles creates a machine from the files of a VM that comes from any supported virtualization
 // product.
 func importFiles(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
-	if format != "" || slices.ContainsFunc(paths, isStream) {
+	if format != "" || slices.ContainsFunc(paths, transfer.IsStream) {
 		return importStreams(ctx, sess, c, req, format, paths)
 	}
-	m, err := vmimport.Open(ctx, paths, cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), func(step string) { fmt.Fprintln(sess.Err, step) }, remoteConverter(ctx, c))
+	m, err := transfer.OpenMachine(ctx, sess, c, paths)
 	if err != nil {
 		return nil, fmt.Errorf("machine import: %w", err)
 	}
@@ -57,12 +54,6 @@ func importFiles(ctx context.Context, sess *session.Session, c *client.Client, r
 		return nil, err
 	}
 	return importMachine(ctx, sess, c, req, m.Uploads)
-}
-
-// isStream reports whether a path is neither a regular file nor a block device.
-func isStream(path string) bool {
-	about, err := os.Stat(path)
-	return path == "-" || err != nil || about.Mode().Type()&^os.ModeDevice != 0
 }
 
 // importStreams uploads each source sequentially, without inspecting it.
@@ -156,19 +147,4 @@ func interfacesFor(had []p2v.NIC, subnets []subnet) (list []*argonv1.NetworkInte
 	}
 	join(list[0], func(s subnet) bool { return s.network == record.DefaultNetwork })
 	return list
-}
-
-// remoteConverter returns a converter that asks a server to convert another product's VM
-// definition.
-func remoteConverter(ctx context.Context, c *client.Client) vmimport.Converter {
-	return func(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
-		res, err := client.Call(ctx, c.Machines.ConvertMachineDefinition, req)
-		if client.DetailOf(err).GetReason() == argonv1.ErrorReason_ERROR_REASON_INVALID {
-			// Convert the API error to a plain error. The caller wraps the error with the file
-			// name. For an API error, the CLI would print only the server's message and omit that
-			// file name.
-			return nil, errors.New(command.DescribeError(err))
-		}
-		return res, err
-	}
 }

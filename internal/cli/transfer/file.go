@@ -14,7 +14,7 @@ import (
 )
 
 // ImageFormats lists the disk image formats that can be imported.
-var ImageFormats = []string{"qcow2", "raw", "vmdk", "vdi", "vhdx", "ova"}
+var ImageFormats = []string{"qcow2", "raw", "vmdk", "vdi", "vhdx", "ova", "stream"}
 
 func CheckImageFormat(cmd *cobra.Command, format string) error {
 	if format != "" && !slices.Contains(ImageFormats, format) {

@@ -239,32 +239,36 @@ func exportVolume(ctx context.Context, sess *session.Session, c *client.Client, 
 func importCommand(sess *session.Session) *cobra.Command {
 	header := &argonv1.ImportVolumeRequest_Header{}
 	cmd := &cobra.Command{
-		Use:   "import NAME FILE|-",
+		Use:   "import NAME FILE...|-",
 		Short: "Import a volume from a file, or apply an incremental stream",
 		Long: `Creates a volume from a local disk image or from a stream that volume export
 wrote ("-" is standard input). An incremental stream is applied to the volume
 whose newest snapshot is the stream's base. The whole file is received and
-verified first, so a damaged file changes nothing.`,
+verified first, so a damaged file changes nothing.
+
+` + transfer.DiskFormatsHelp,
 		Example: `  argon volume import db ./db.qcow2
   argon volume import db monday.stream
   argon volume import db tuesday.stream   # the changes since monday`,
-		Args:              command.Takes("NAME", "FILE|-"),
+		Args:              transfer.NameAndFiles("FILE|-"),
 		ValidArgsFunction: completion.ThenFiles(sess, completion.VolumeNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&header.Format, "format", "", "input format: stream, raw, qcow2 or another image format (default: autodetected)")
 	cmd.Flags().Uint32Var(&header.Replicas, "replicas", 0, "number of replicas of a new volume in the mirror: 1, 2 or 3 (default 2)")
-	completion.Words(cmd, "format", append([]string{"stream"}, transfer.ImageFormats...)...)
+	completion.Words(cmd, "format", transfer.ImageFormats...)
+	var disk transfer.Disk
+	disk.AddFlag(cmd)
 	cliflag.AddStorage(cmd, &header.Storage)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error { return cliflag.CheckReplicas(cmd, header.GetReplicas()) }
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		header.Name = args[0]
-		data, err := transfer.OpenSource(sess, args[1])
+		header.Name, disk.Paths, disk.Format = args[0], args[1:], header.GetFormat()
+		data, err := disk.Open(ctx, sess, c)
 		if err != nil {
 			return fmt.Errorf("volume import: %w", err)
 		}
 		defer data.Close()
-		header.SizeBytes = data.Size
+		header.SizeBytes, header.Format = data.Size, disk.Format
 		bar := &transfer.PhaseBar{Sess: sess}
 		res, err := importVolume(ctx, c, header, data, bar.Show)
 		bar.Finish()

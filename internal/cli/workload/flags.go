@@ -48,12 +48,19 @@ func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*ar
 		v.Path = path
 		for _, part := range options {
 			key, value, hasValue := strings.Cut(part, "=")
-			if hasValue && slices.Contains([]string{"ro", "rw", "local", "ext4", "xfs"}, key) {
+			if hasValue && slices.Contains([]string{"ro", "rw", "copy", "nocopy", "local", "ext4", "xfs"}, key) {
 				return nil, fmt.Errorf("--volume %q: option %s takes no value", spec, key)
 			}
 			switch key {
 			case "ro", "rw":
 				v.ReadOnly = key == "ro"
+			case "copy", "nocopy":
+				v.NoCopy = key == "nocopy"
+			case "subpath":
+				if !hasValue {
+					return nil, fmt.Errorf("--volume %q: want subpath=DIR", spec)
+				}
+				v.SubPath = value
 			case "local":
 				v.Local = true
 			case "ext4", "xfs":
@@ -87,7 +94,7 @@ func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*ar
 				}
 				v.Replicas = uint32(n)
 			default:
-				return nil, fmt.Errorf("--volume %q: unknown option %q (want ro, rw, size=, store=, replicas=, class=, only-on=, local, ext4 or xfs)", spec, part)
+				return nil, fmt.Errorf("--volume %q: unknown option %q (want ro, rw, size=, store=, replicas=, class=, only-on=, subpath=, nocopy, local, ext4 or xfs)", spec, part)
 			}
 		}
 		list = append(list, v)
@@ -108,7 +115,7 @@ func splitVolumeSpec(spec string) (name, path string, options []string, err erro
 		err = errors.New("want NAME:PATH, such as dbdata:/var/lib/data")
 	case strings.ContainsAny(name[:1], "/.~"):
 		err = errors.New("a host directory cannot be mounted, because an instance may run on any server; specify a volume name, such as dbdata:/var/lib/data")
-	case hasMode && mode != "ro" && mode != "rw":
+	case hasMode && mode != "ro" && mode != "rw" && mode != "nocopy":
 		err = fmt.Errorf("unknown mode %q (want ro or rw; other options follow a comma)", mode)
 	case slices.ContainsFunc(options, func(o string) bool { return strings.Contains(o, ":") && !strings.HasPrefix(o, "only-on=") }):
 		err = errors.New("the mode :ro or :rw must directly follow the path")

@@ -7,7 +7,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// ParseShares parses --share values of the form NAME:PATH[,ro|,rw]. Docker's form, with a colon
+// ParseShares parses --share values of the form NAME:PATH[,ro|,rw|,seed]. Docker's form, with a colon
 // before the mode, is accepted too.
 func ParseShares(specs []string) (list []*argonv1.ShareMount, err error) {
 	for _, spec := range specs {
@@ -19,15 +19,15 @@ func ParseShares(specs []string) (list []*argonv1.ShareMount, err error) {
 		switch {
 		case name == "" || path == "":
 			return nil, fmt.Errorf("invalid --share %q (want NAME:PATH[,ro], such as home:/mnt/home)", spec)
-		case mode != "ro" && mode != "rw":
-			return nil, fmt.Errorf("--share %q: unknown option %q (want ro or rw)", spec, mode)
+		case mode != "ro" && mode != "rw" && mode != "seed":
+			return nil, fmt.Errorf("--share %q: unknown option %q (want ro, rw or seed)", spec, mode)
 		}
 		for _, earlier := range list {
 			if earlier.GetPath() == path {
 				return nil, fmt.Errorf("--share %q: mount path %s is given twice", spec, path)
 			}
 		}
-		list = append(list, &argonv1.ShareMount{Name: name, Path: path, ReadOnly: mode == "ro"})
+		list = append(list, &argonv1.ShareMount{Name: name, Path: path, ReadOnly: mode == "ro", Seed: mode == "seed"})
 	}
 	return list, nil
 }
@@ -39,6 +39,9 @@ func FormatShares(list []*argonv1.ShareMount) string {
 		text := strings.TrimSuffix(m.GetName()+":"+m.GetPath(), ":")
 		if m.GetReadOnly() {
 			text += ",ro"
+		}
+		if m.GetSeed() {
+			text += ",seed"
 		}
 		all = append(all, text)
 	}

@@ -86,9 +86,9 @@ func (c checker) record(is named) (named, error) {
 		return apply(catalog.KindFloatingIP, c.st.FloatingIPs.Get(id), is, c.floatingIP)
 	case *argonv1.Image:
 		was := c.st.Images.Get(id)
-		if is.GetSource() == "" { // The caller has read the image without its source.
+		if is.GetSource() == "" { // The caller has read the image without its private fields.
 			is = proto.CloneOf(is)
-			is.Source = was.GetSource()
+			is.Source, is.Config = was.GetSource(), was.GetConfig()
 		}
 		return apply(catalog.KindImage, was, is, c.image)
 	}

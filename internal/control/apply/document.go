@@ -36,6 +36,10 @@ func request(kind string) proto.Message {
 type Document struct {
 	// Where is the document's location for error messages, such as "shop.yaml, line 3".
 	Where string
+	// file is the file that Parse found the document in.
+	file *argonv1.ManifestFile
+	// pull is the policy for the document's container image.
+	pull argonv1.PullPolicy
 	ops.Resource
 	// Request is the resource's create request.
 	Request proto.Message

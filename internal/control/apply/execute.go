@@ -54,13 +54,18 @@ func writeVolume(ctx context.Context, c Service, s Step, report *argonv1.ApplyRe
 	return nil
 }
 
-func writeApp(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
-	as := s.desired.(*argonv1.CreateAppRequest)
-	if len(s.changes) == 0 {
-		_, err = mutate(ctx, c, c.Apps.CreateApp, as)
+func writeApp(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) error {
+	if err := c.pullImage(ctx, s, report); err != nil {
 		return err
 	}
-	_, err = mutate(ctx, c, c.Apps.SetApp, &argonv1.SetAppRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision})
+	as := s.desired.(*argonv1.CreateAppRequest)
+	if len(s.changes) == 0 {
+		res, err := mutate(ctx, c, c.Apps.CreateApp, as)
+		report.Warnings = append(report.Warnings, res.GetWarnings()...)
+		return err
+	}
+	res, err := mutate(ctx, c, c.Apps.SetApp, &argonv1.SetAppRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision})
+	report.Warnings = append(report.Warnings, res.GetWarnings()...)
 	return err
 }
 

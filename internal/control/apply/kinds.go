@@ -101,6 +101,15 @@ var kinds = []kind{
 		write:      writeDevicePool,
 	},
 	{
+		record:     catalog.KindSecret,
+		alias:      KindRegistry,
+		request:    &argonv1.SetRegistryRequest{},
+		changeable: []string{"username", "password", "ca_pem", "plain_http"},
+		createOnly: []string{"skip_check"},
+		read:       (*State).readRegistries,
+		write:      writeRegistry,
+	},
+	{
 		record:     catalog.KindStore,
 		request:    &argonv1.CreateStoreRequest{},
 		changeable: []string{"spec.replicas", "spec.external.monitors"},

@@ -30,6 +30,8 @@ type Step struct {
 	revision int64
 	// resizes holds the requests that grow a machine's volumes.
 	resizes []*argonv1.ResizeVolumeRequest
+	// needsPull is set if an app's image must first be pulled from its registry.
+	needsPull bool
 	// volumesBefore are an app's volumes before the change.
 	volumesBefore []*argonv1.AppVolume
 }
@@ -142,7 +144,7 @@ func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
 		switch {
 		case p.names[resource(r.Kind, r.Name)] != "", has(r.Kind, r.Name), r.Kind == catalog.KindNetwork && r.Name == "":
 		case r.Kind == catalog.KindMachine && (has(kindShare, r.Name) || has(catalog.KindApp, r.Name) || has(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))):
-		case r.Kind == "app image" && r.Name != "" && !isFile(r.Name): // it may be in a registry
+		case r.Kind == "app image" && r.Name != "": // it may be in a registry, or in a file that the client imports
 		case d.Kind == catalog.KindMachine && r.Kind == catalog.KindImage && strings.Contains(r.Name, "://"): // it will be downloaded
 		case r.Kind == "app image", r.Kind == catalog.KindImage && isFile(r.Name):
 			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %q is a file: import it first, and use the image's name", d.Where, d, r.Field, r.Name))

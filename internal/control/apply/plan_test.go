@@ -46,7 +46,6 @@ func TestApplyPlans(t *testing.T) {
 		{"kind: app\nname: web\nspec: {instances: 2, template: {container: {imageId: nginx:1.27}}}", "", ""},
 		{"kind: app\nname: web\nspec: {template: {container: {imageId: ID-nginx-1-27}}}", "", ""},
 		{"kind: app\nname: web\nspec: {template: {container: {imageId: nginx:1.28}}}", "app web: change spec.template.container.imageId nginx-1-27 → nginx:1.28", ""},
-		{"kind: app\nname: web\nspec: {template: {container: {imageId: ./web}}}", "", `"./web" is a file: import it first`},
 		{"kind: app\nname: web\nspec: {template: {container: {secrets: [{name: key}]}}}", "", `spec.template.container.secrets.name: secret "key" not found [CREATE secret key]`},
 		{"kind: app\nname: web\nspec: {singleton: true}", "", "apply cannot change its spec.singleton from false to true"},
 		{"kind: app\nname: web\nlabels: {a: b}", "app web: change labels none → a=b", ""},

@@ -99,6 +99,9 @@ func Parse(files []*argonv1.ManifestFile, pruning bool) (list []*Document, err e
 	var names []string
 	for _, f := range files {
 		more, failed := Read(f.GetName(), f.GetContent(), bytesize.Parse)
+		for _, d := range more {
+			d.file, failed = f, errors.Join(failed, d.normalizeRegistry())
+		}
 		if pruning && failed == nil && len(more) == 0 {
 			failed = fmt.Errorf("prune: %s has no documents: delete the file if you want its resources removed", f.GetName())
 		}
@@ -131,11 +134,15 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 	if err != nil {
 		return nil, err
 	}
+	stale, err := c.resolveImages(ctx, desired, req.GetPull())
+	if err != nil {
+		return nil, err
+	}
 	steps, err := now.Plan(desired)
 	if err != nil {
 		return nil, invalid(err)
 	}
-	res := &argonv1.PlanApplyResponse{Warnings: now.ignoredFields(desired)}
+	res := &argonv1.PlanApplyResponse{Warnings: append(stale, now.ignoredFields(desired)...)}
 	for _, d := range desired {
 		res.Resources = append(res.Resources, d.ref())
 	}
@@ -196,7 +203,7 @@ func (p *State) imageOf(s Step) *argonv1.StepImage {
 	if source == "" {
 		return nil
 	}
-	return &argonv1.StepImage{Source: source, Format: format, Name: p.names[resource(kind, fetch.Redact(source))]}
+	return &argonv1.StepImage{Source: source, Format: format, Name: p.names[resource(kind, fetch.Redact(source))], Manifest: s.file.GetName(), Pull: s.pull}
 }
 
 // setImage makes a step use the named image.
@@ -216,6 +223,9 @@ func (s Step) setImage(name string) {
 func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream ops.Sender[argonv1.ApplyResponse]) error {
 	desired, now, err := c.load(ctx, req.GetFiles(), false)
 	if err != nil {
+		return err
+	}
+	if err := c.useApprovedImages(ctx, desired, req.GetSteps()); err != nil {
 		return err
 	}
 	steps, err := now.approvedSteps(desired, req.GetSteps())
@@ -271,6 +281,9 @@ func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep
 			continue
 		}
 		name := cmp.Or(a.GetImage().GetName(), needed.GetName())
+		if steps[i].needsPull = name == "" && s.Kind == catalog.KindApp && isReference(needed.GetSource()); steps[i].needsPull {
+			continue
+		}
 		if name == "" {
 			return nil, ops.Errorf(ops.ReasonNotFound, "%s: %s: image %q has not been imported", s.Where, s.Document, fetch.Redact(needed.GetSource()))
 		}

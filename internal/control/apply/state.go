@@ -98,9 +98,9 @@ func (p *State) readImages(ctx context.Context, c Service) error {
 		if i.GetSourceFormat() == string(image.App) {
 			kind = "app image"
 		}
-		words := []string{i.GetMeta().GetName(), i.GetSource()}
-		if reference, ok := strings.CutPrefix(i.GetSource(), image.RegistryScheme); ok {
-			words = append(words, reference)
+		words := []string{i.GetMeta().GetName()}
+		if kind == catalog.KindImage || strings.Contains(i.GetSource(), "://") { // see resolveImages for tags and archives
+			words = append(words, i.GetSource())
 		}
 		p.refer(kind, i.GetMeta(), words...)
 	}
@@ -157,7 +157,7 @@ func (p *State) readMachines(ctx context.Context, c Service) error {
 		p.running[resource(catalog.KindMachine, m.GetMeta().GetName())] = record.ToRun(m) || !record.AtRest(m)
 		var volumes []*argonv1.AppVolume
 		for i, at := range m.GetSpec().GetContainer().GetMounts() { // mounted volumes follow the boot disk
-			volumes = append(volumes, &argonv1.AppVolume{Name: v.GetVolumeNames()[i+1], Path: at.GetPath(), ReadOnly: at.GetReadOnly()})
+			volumes = append(volumes, &argonv1.AppVolume{Name: v.GetVolumeNames()[i+1], Path: at.GetPath(), ReadOnly: at.GetReadOnly(), NoCopy: at.GetNoCopy(), SubPath: at.GetSubPath()})
 		}
 		p.add(catalog.KindMachine, m.GetMeta(), &argonv1.CreateMachineRequest{
 			Volumes: volumes, Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels(), Spec: m.GetSpec(), Stopped: m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING,

@@ -23,6 +23,9 @@ func (p *Planner) image(i *argonv1.Image) {
 		p.removeImage(i)
 		return
 	}
+	if p.collectImage(i) {
+		return
+	}
 	next, wanted := proto.CloneOf(i), cmp.Or(int(i.GetDesiredReplicas()), ImageCopies)
 	next.Copies = slices.DeleteFunc(next.Copies, func(c *argonv1.ImageCopy) bool {
 		gone := p.st.Servers.Get(c.GetServerId()) == nil

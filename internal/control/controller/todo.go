@@ -61,16 +61,19 @@ func (t todo) changed(st *catalog.State, r catalog.Ref) {
 		t.server(st, r.ID)
 	case catalog.KindMachine:
 		t.machine(st, r.ID)
+		t.automaticImages(st, st.Machines.Get(r.ID).GetSpec().GetContainer().GetImageId())
 	case catalog.KindCheckpoint:
 		t.checkpoint(st, r.ID)
 	case catalog.KindVolume:
 		t.volume(st, r.ID)
+		t.automaticImages(st, st.Volumes.Get(r.ID).GetBase().GetImageId())
 	case catalog.KindVolumeStatus:
 		t.add(catalog.KindVolume, r.ID)
 	case catalog.KindImage:
 		t.add(catalog.KindImage, r.ID)
 	case catalog.KindApp:
 		t.add(catalog.KindApp, r.ID)
+		t.automaticImages(st, catalog.RevisionImages(st.Apps.Get(r.ID))...)
 	case catalog.KindUsage:
 		t.add(catalog.KindUsage, r.ID)
 	}

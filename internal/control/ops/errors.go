@@ -165,3 +165,12 @@ func Classify(ctx context.Context, err error) argonv1.ErrorReason {
 	}
 	return ReasonInternal
 }
+
+// PrefixError prefixes the message of err with its subject, preserving the reason code.
+func PrefixError(what string, err error) error {
+	var coded *Error
+	if errors.As(err, &coded) {
+		return WithMessage(coded, fmt.Sprintf("%s: %s", what, coded.Error()))
+	}
+	return fmt.Errorf("%s: %w", what, err)
+}

@@ -3,6 +3,8 @@ package fetch
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -48,6 +50,20 @@ func newTransport(policy func() Policy, proxy func(*http.Request) (*url.URL, err
 	t.proxied = t.direct.Clone()
 	t.proxied.Proxy, t.proxied.DialContext = proxy, (&net.Dialer{Timeout: dialTimeout}).DialContext
 	return t
+}
+
+// WithCA returns a Transport that trusts the given PEM certificates in addition to the system roots.
+func (t *Transport) WithCA(pem string) (*Transport, error) {
+	roots, err := x509.SystemCertPool()
+	if err != nil {
+		return nil, fmt.Errorf("load the system's CA certificates: %w", err)
+	}
+	if !roots.AppendCertsFromPEM([]byte(pem)) {
+		return nil, errors.New("invalid CA certificate (want PEM)")
+	}
+	trusting := newTransport(t.policy, t.proxy)
+	trusting.direct.TLSClientConfig, trusting.proxied.TLSClientConfig = &tls.Config{RootCAs: roots}, &tls.Config{RootCAs: roots}
+	return trusting, nil
 }
 
 // RoundTrip implements http.RoundTripper.

@@ -9,11 +9,11 @@ import (
 	"path"
 	"path/filepath"
 	"strconv"
-	"syscall"
 
 	"github.com/moby/sys/user"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/image/guestinit/emptyfs"
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 )
@@ -65,25 +65,67 @@ func mountVolume(device string, m initconfig.Mount, initramfs *os.Root) error {
 		}
 		options = "discard,nouuid" // clones share a UUID
 	}
-	target, err := os.Stat(m.Path)
+	hidden, err := os.OpenRoot(m.Path)
 	if err != nil {
 		return err
 	}
+	defer hidden.Close()
 	if err := unix.Mount(device, m.Path, kind, flags, options); err != nil {
 		return fmt.Errorf("mount as %s: %w", kind, err)
 	}
+	v := filetree.Volume{Dir: m.Path, SubPath: m.SubPath, NoCopy: m.NoCopy, Image: hidden}
+	prepare := prepareVolume
 	if m.ReadOnly {
-		return nil
+		prepare = prepareReadOnlyVolume
 	}
-	if blank {
-		if err := initMountRoot(m.Path, target); err != nil {
-			return err
-		}
+	if err := prepare(device, kind, v); err != nil || m.SubPath == "" {
+		return err
 	}
+	return mountSubPath(v)
+}
+
+// prepareVolume grows a volume's file system, and seeds it if it is empty.
+func prepareVolume(device, kind string, v filetree.Volume) error {
+	grow := growExt4
 	if kind == "xfs" {
-		return growXFS(device, m.Path)
+		grow = growXFS
 	}
-	return growExt4(device, m.Path)
+	if err := grow(device, v.Dir); err != nil {
+		return err
+	}
+	return v.Prepare()
+}
+
+// prepareReadOnlyVolume makes a new volume writable while it is being prepared.
+func prepareReadOnlyVolume(device, kind string, v filetree.Volume) error {
+	if isNew, err := v.IsNew(); err != nil || !isNew {
+		return err
+	}
+	if err := unix.Mount("", v.Dir, "", unix.MS_REMOUNT, ""); err != nil {
+		return fmt.Errorf("remount read-write: %w", err)
+	}
+	return errors.Join(prepareVolume(device, kind, v), unix.Mount("", v.Dir, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""))
+}
+
+// mountSubPath replaces the mount of a volume's root with a mount of its sub-path.
+func mountSubPath(v filetree.Volume) error {
+	dir, err := v.Open()
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	tree, err := unix.OpenTree(int(dir.Fd()), "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
+	if err == nil {
+		defer unix.Close(tree)
+		err = unix.Unmount(v.Dir, unix.MNT_DETACH)
+	}
+	if err == nil {
+		err = unix.MoveMount(tree, "", unix.AT_FDCWD, v.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS)
+	}
+	if err != nil {
+		return fmt.Errorf("mount sub-path %s: %w", v.SubPath, err)
+	}
+	return nil
 }
 
 // fileSystemOn returns the file system type of a disk, or reports that the disk is blank.
@@ -136,17 +178,6 @@ func formatDisk(device, kind string, initramfs *os.Root) error {
 		return err
 	}
 	return errors.Join(emptyfs.Unpack(pack, f), f.Close())
-}
-
-// initMountRoot gives the root of a new file system the owner and mode of its mount point. It also
-// removes lost+found, because some apps require an empty directory.
-func initMountRoot(dir string, mountPoint os.FileInfo) error {
-	owner := mountPoint.Sys().(*syscall.Stat_t)
-	err := os.Remove(filepath.Join(dir, "lost+found"))
-	if errors.Is(err, os.ErrNotExist) {
-		err = nil
-	}
-	return errors.Join(err, os.Chown(dir, int(owner.Uid), int(owner.Gid)), os.Chmod(dir, mountPoint.Mode()))
 }
 
 // memoryFilesDir is the tmpfs directory for files that must not be written to disk.

@@ -112,9 +112,6 @@ func (d *Disk) ensureFileSystem() (fileSystem, error) {
 		if err := d.checkEmpty(b.size); err != nil {
 			return fileSystem{}, err
 		}
-		if d.opts.ReadOnly {
-			return fileSystem{}, errors.New("the volume is empty, and a read-only mount cannot create a file system: mount it read-write once")
-		}
 	}
 	i := slices.IndexFunc(all, func(kind fileSystem) bool { return kind.name == cmp.Or(d.opts.FileSystem, ext4.name) })
 	if i < 0 {
@@ -184,7 +181,7 @@ func (d *Disk) format(kind fileSystem) error {
 // initialize prepares a new file system. It removes lost+found, because some programs, such as
 // databases, require an empty directory. e2fsck recreates it when needed.
 func (d *Disk) initialize(kind fileSystem) error {
-	if err := d.mount(kind); err != nil {
+	if err := d.mount(kind, false); err != nil {
 		return err
 	}
 	err := os.Remove(filepath.Join(d.opts.At, "lost+found"))

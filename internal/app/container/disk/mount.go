@@ -142,7 +142,7 @@ func Mount(o Options) (_ *Disk, err error) {
 func (d *Disk) prepare() error {
 	var err error
 	if d.kind, err = d.ensureFileSystem(); err == nil {
-		err = d.mount(d.kind)
+		err = d.mount(d.kind, d.opts.ReadOnly)
 	}
 	if err != nil {
 		return err
@@ -151,9 +151,9 @@ func (d *Disk) prepare() error {
 	return nil
 }
 
-func (d *Disk) mount(kind fileSystem) error {
+func (d *Disk) mount(kind fileSystem, readOnly bool) error {
 	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOATIME)
-	if d.opts.ReadOnly {
+	if readOnly {
 		flags |= unix.MS_RDONLY
 	}
 	if d.opts.SyncMetadata {

@@ -2,6 +2,7 @@ package rootfs
 
 import (
 	"archive/tar"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -11,9 +12,11 @@ import (
 	"os"
 	"path"
 	"strings"
+	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
-	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/filetree"
 )
 
 // This file applies image layers to a directory, in order
@@ -36,12 +39,22 @@ type unpacker struct {
 	created map[string]bool
 	// dirs caches resolved directory paths. It is cleared when a symlink may have changed.
 	dirs map[string]string
+	// dirTimes holds the modification times of the current layer's directories. They are set last,
+	// because creating an entry changes them.
+	dirTimes map[string]time.Time
+	// devices holds the paths of the device nodes that the current layer has skipped.
+	devices map[string]bool
+	// sparseLeft is the remaining budget for the apparent size of sparse files, in bytes.
+	sparseLeft int64
+	largeIDs   idSet
 }
 
 // Whiteout markers, which hide files of lower layers.
 const (
 	whiteoutPrefix = ".wh."
 	opaqueWhiteout = ".wh..wh..opq"
+	// aufsLinks is the directory in which a layer from AUFS keeps the targets of hard links.
+	aufsLinks = ".wh..wh.plnk"
 )
 
 const (
@@ -60,10 +73,11 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 	sum := sha256.New()
 	c := verifyingReader{io.TeeReader(limitedReader{u.ctx, guardedReader{r, u.space}, &u.unread}, sum), func() []byte { return sum.Sum(nil) }}
 	u.created, u.dirs, u.pathBytes = map[string]bool{}, map[string]string{}, 0
+	u.dirTimes, u.devices = map[string]time.Time{}, map[string]bool{}
 	for t := tar.NewReader(c); ; {
 		h, err := t.Next()
 		if errors.Is(err, io.EOF) {
-			return c.verify(want)
+			return cmp.Or(c.verify(want), u.finishLayer())
 		}
 		if err != nil {
 			return readError(err)
@@ -74,34 +88,39 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 	}
 }
 
+func (u *unpacker) finishLayer() error {
+	for at, t := range u.dirTimes {
+		if about, err := u.root.Lstat(at); err != nil || !about.IsDir() {
+			continue // a later entry has replaced the directory
+		}
+		if err := filetree.SetModTime(u.root, at, t); err != nil {
+			return err
+		}
+	}
+	return u.remove(aufsLinks)
+}
+
 // entry applies one tar entry.
 func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	name, err := cleanPath(h.Name)
-	if err != nil {
+	if err != nil || h.Typeflag == tar.TypeXGlobalHeader {
 		return err
 	}
 	if name == "." {
 		return u.setAttrs(name, h)
 	}
-	if err := u.reserve(h.Size); err != nil {
+	if err := u.reserveEntry(h); err != nil {
 		return err
 	}
 	dir, err := u.resolveDir(path.Dir(name))
-	if err != nil {
-		return err
-	}
 	base := path.Base(name)
-	if base == opaqueWhiteout {
-		return u.clearOpaqueDir(dir)
-	}
-	if hidden, ok := strings.CutPrefix(base, whiteoutPrefix); ok {
-		if hidden == "" || hidden == "." || hidden == ".." {
-			return errors.New("invalid whiteout file in image layer")
-		}
-		if at := path.Join(dir, hidden); !u.created[at] {
-			return u.remove(at)
-		}
-		return nil
+	switch isWhiteout := strings.HasPrefix(base, whiteoutPrefix); {
+	case isWhiteout && errors.Is(err, errNotDir):
+		return nil // this layer has already replaced the directory with a file
+	case err != nil:
+		return err
+	case isWhiteout:
+		return u.whiteout(dir, base)
 	}
 	at := path.Join(dir, base)
 	if err := u.remember(at); err != nil {
@@ -113,10 +132,22 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	return u.create(at, h, content)
 }
 
+// whiteout applies the whiteout marker with the given name in dir.
+func (u *unpacker) whiteout(dir, marker string) error {
+	if marker == opaqueWhiteout {
+		return u.clearOpaqueDir(dir)
+	}
+	hidden := strings.TrimPrefix(marker, whiteoutPrefix)
+	if hidden == "" || hidden == "." || hidden == ".." {
+		return errors.New("invalid whiteout file in image layer")
+	}
+	return u.hideLower(path.Join(dir, hidden))
+}
+
 // cleanPath returns the clean relative form of a path. It rejects a path that escapes the image or
 // is too long.
 func cleanPath(name string) (string, error) {
-	clean := path.Clean(strings.TrimLeft(name, "/"))
+	clean := path.Clean(strings.TrimLeft(path.Clean(name), "/")) // as for Docker, "/.." is the root
 	if clean == ".." || strings.HasPrefix(clean, "../") || strings.ContainsRune(clean, 0) {
 		return "", errors.New("path escapes the image root")
 	}
@@ -126,85 +157,98 @@ func cleanPath(name string) (string, error) {
 	return clean, nil
 }
 
-// create creates the file for a tar entry. It skips devices and FIFOs, because each container gets
-// its own instead of taking them from the image.
-func (u *unpacker) create(at string, h *tar.Header, content io.Reader) error {
-	if h.Typeflag == tar.TypeDir {
-		if about, err := u.root.Lstat(at); err != nil || !about.IsDir() {
-			if err := errors.Join(u.remove(at), u.root.Mkdir(at, 0o755)); err != nil {
-				return err
-			}
-		}
-		return u.setAttrs(at, h)
+// create creates the file for a tar entry. Like Docker with user namespaces, it skips device nodes,
+// which a container could not open.
+func (u *unpacker) create(at string, h *tar.Header, content io.Reader) (err error) {
+	switch h.Typeflag {
+	case tar.TypeDir:
+		return u.directory(at, h)
+	case tar.TypeLink:
+		return u.hardLink(at, h)
 	}
 	if err := u.remove(at); err != nil {
 		return err
 	}
 	switch h.Typeflag {
-	case tar.TypeReg:
-		return u.file(at, h, content)
+	case tar.TypeReg, tar.TypeCont, tar.TypeGNUSparse:
+		err = u.file(at, h, content)
 	case tar.TypeSymlink:
 		clear(u.dirs)
-		if err := u.root.Symlink(h.Linkname, at); err != nil {
-			return err
-		}
-		return u.chown(at, h)
-	case tar.TypeLink:
-		to, err := cleanPath(h.Linkname)
-		if err != nil {
-			return err
-		}
-		dir, err := u.resolveDir(path.Dir(to))
-		if err != nil {
-			return err
-		}
-		return u.root.Link(path.Join(dir, path.Base(to)), at)
-	case tar.TypeChar, tar.TypeBlock, tar.TypeFifo, tar.TypeXGlobalHeader:
+		err = u.root.Symlink(h.Linkname, at)
+	case tar.TypeFifo:
+		err = filetree.Mkfifo(u.root, at)
+	case tar.TypeChar, tar.TypeBlock:
+		u.devices[at] = true
 		return nil
+	default:
+		err = fmt.Errorf("damaged image: unknown tar entry type %q", h.Typeflag)
 	}
-	return fmt.Errorf("damaged image: unknown tar entry type %q", h.Typeflag)
+	if err != nil {
+		return err
+	}
+	return u.setAttrs(at, h)
 }
 
-func (u *unpacker) file(at string, h *tar.Header, content io.Reader) (err error) {
+func (u *unpacker) directory(at string, h *tar.Header) error {
+	if about, err := u.root.Lstat(at); err != nil || !about.IsDir() {
+		if err := u.mkdir(at); err != nil {
+			return err
+		}
+	}
+	u.dirTimes[at] = h.ModTime
+	return u.setAttrs(at, h)
+}
+
+// mkdir replaces any file at a path with a directory whose mode does not depend on the umask.
+func (u *unpacker) mkdir(at string) error {
+	if err := errors.Join(u.remove(at), u.root.Mkdir(at, 0o755)); err != nil {
+		return err
+	}
+	return u.root.Chmod(at, 0o755)
+}
+
+func (u *unpacker) hardLink(at string, h *tar.Header) error {
+	to, err := cleanPath(h.Linkname)
+	if err != nil {
+		return err
+	}
+	dir, err := u.resolveDir(path.Dir(to))
+	if to = path.Join(dir, path.Base(to)); err != nil || to == at { // GNU tar stores a duplicate as a link to itself
+		return err
+	}
+	if err := u.remove(at); err != nil {
+		return err
+	}
+	if err = u.root.Link(to, at); errors.Is(err, os.ErrNotExist) && u.devices[to] {
+		return nil
+	}
+	return err
+}
+
+func (u *unpacker) file(at string, h *tar.Header, content io.Reader) error {
 	f, err := u.root.OpenFile(at, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	if _, err := io.Copy(f, content); err != nil {
-		return err
+	if isSparse(h) {
+		err = filetree.CopySparse(f, sparseReader{content, u})
+	} else {
+		_, err = io.Copy(f, content)
 	}
-	if err := u.setAttrs(at, h); err != nil {
-		return err
-	}
-	const prefix = "SCHILY.xattr."
+	return errors.Join(err, f.Close())
+}
+
+func (u *unpacker) setAttrs(at string, h *tar.Header) error {
+	// Only the type flag decides the file's type, whatever type bits the mode has.
+	mode := (&tar.Header{Typeflag: h.Typeflag, Mode: h.Mode & 0o7777}).FileInfo().Mode()
+	attrs := filetree.Attrs{UID: h.Uid, GID: h.Gid, Mode: mode, ModTime: h.ModTime, Xattrs: map[string]string{}}
 	for key, value := range h.PAXRecords {
-		// Keep only file capabilities and user attributes. Other extended attributes are specific
-		// to the system that built the image.
-		if name, ok := strings.CutPrefix(key, prefix); ok && (name == "security.capability" || strings.HasPrefix(name, "user.")) {
-			if err := unix.Fsetxattr(int(f.Fd()), name, []byte(value), 0); err != nil && !errors.Is(err, unix.ENOTSUP) {
-				return fmt.Errorf("set xattr %s: %w", name, err)
-			}
+		if name, ok := strings.CutPrefix(key, "SCHILY.xattr."); ok {
+			attrs.Xattrs[name] = value
 		}
 	}
-	return u.root.Chtimes(at, h.ModTime, h.ModTime)
-}
-
-// setAttrs sets the owner and then the mode. The order matters because chown clears the setuid and
-// setgid bits.
-func (u *unpacker) setAttrs(at string, h *tar.Header) error {
-	if err := u.chown(at, h); err != nil {
-		return err
-	}
-	mode := h.FileInfo().Mode()
-	return u.root.Chmod(at, mode.Perm()|mode&(fs.ModeSetuid|fs.ModeSetgid|fs.ModeSticky))
-}
-
-func (u *unpacker) chown(at string, h *tar.Header) error {
-	if os.Geteuid() != 0 {
-		return nil // only root can chown files, and only root can run the image
-	}
-	return u.root.Lchown(at, h.Uid, h.Gid)
+	u.largeIDs.add(h.Uid, h.Gid)
+	return filetree.SetAttrs(u.root, at, attrs)
 }
 
 // remove removes any file that a lower layer has at a path.
@@ -224,22 +268,30 @@ func (u *unpacker) remove(at string) error {
 
 // clearOpaqueDir removes the entries that lower layers have in dir.
 func (u *unpacker) clearOpaqueDir(dir string) error {
-	var hidden []string
-	err := fs.WalkDir(u.root.FS(), dir, func(at string, d fs.DirEntry, err error) error {
-		if err != nil || at == dir || u.created[at] {
+	names, err := filetree.Names(u.root, dir, 0)
+	if err = cmp.Or(err, u.ctx.Err()); err != nil {
+		return err
+	}
+	for _, name := range names {
+		if err := u.hideLower(path.Join(dir, name)); err != nil {
 			return err
 		}
-		hidden = append(hidden, at)
-		if d.IsDir() {
-			return fs.SkipDir
-		}
-		return nil
-	})
-	for _, at := range hidden {
-		err = errors.Join(err, u.remove(at))
 	}
-	return err
+	return nil
 }
+
+// hideLower removes the files that lower layers have at or below a path.
+func (u *unpacker) hideLower(at string) error {
+	if !u.created[at] {
+		return u.remove(at)
+	}
+	if about, err := u.root.Lstat(at); err == nil && about.IsDir() {
+		return u.clearOpaqueDir(at)
+	}
+	return nil
+}
+
+var errNotDir = errors.New("not a directory")
 
 // resolveDir resolves the symlinks in a directory path, and creates missing directories.
 func (u *unpacker) resolveDir(name string) (string, error) {
@@ -261,9 +313,9 @@ func (u *unpacker) resolveDir(name string) (string, error) {
 		}
 		about, err := u.root.Lstat(next)
 		switch {
-		case errors.Is(err, os.ErrNotExist):
+		case errors.Is(err, os.ErrNotExist), err == nil && about.Mode().IsRegular() && !u.created[next]:
 			if err = u.reserve(0); err == nil {
-				err = u.root.Mkdir(next, 0o755)
+				err = u.mkdir(next)
 			}
 		case err == nil && about.Mode()&fs.ModeSymlink != 0:
 			if links++; links > maxLinks {
@@ -278,7 +330,7 @@ func (u *unpacker) resolveDir(name string) (string, error) {
 				continue
 			}
 		case err == nil && !about.IsDir():
-			err = fmt.Errorf("%s is not a directory", next)
+			err = fmt.Errorf("%s is %w", next, errNotDir)
 		}
 		if err != nil {
 			return "", err

@@ -2,6 +2,7 @@ package rootfs
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/partial"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
@@ -201,3 +203,27 @@ func (b blob) Digest() (v1.Hash, error)            { return b.d.Digest, nil }
 func (b blob) Compressed() (io.ReadCloser, error)  { return b.layout.open(blobName(b.d.Digest)) }
 func (b blob) Size() (int64, error)                { return b.d.Size, nil }
 func (b blob) MediaType() (types.MediaType, error) { return b.d.MediaType, nil }
+
+// savedTags returns the tags in a `docker save` archive or an OCI layout. It ignores damaged
+// metadata, which loading the image reports.
+func savedTags(from files) (tags []string) {
+	decode := func(name string, v any) {
+		if data, err := (&layout{files: from}).read(name); err == nil {
+			_ = json.Unmarshal(data, v)
+		}
+	}
+	var saved tarball.Manifest
+	decode("manifest.json", &saved)
+	for _, img := range saved {
+		tags = append(tags, img.RepoTags...)
+	}
+	var index v1.IndexManifest
+	decode(indexName, &index)
+	for _, d := range index.Manifests {
+		// The standard annotation may be only the part after the colon.
+		if tag := cmp.Or(d.Annotations["io.containerd.image.name"], d.Annotations["org.opencontainers.image.ref.name"]); strings.ContainsAny(tag, ":/") {
+			tags = append(tags, tag)
+		}
+	}
+	return tags
+}

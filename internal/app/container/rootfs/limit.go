@@ -1,7 +1,9 @@
 package rootfs
 
 import (
+	"archive/tar"
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +11,9 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/klauspost/compress/zstd"
+
+	"github.com/argon-cluster/argon/internal/host/filetree"
+	"github.com/argon-cluster/argon/internal/image"
 )
 
 // ErrTooLarge means that an image exceeds a limit on unpacking.
@@ -32,28 +37,80 @@ const (
 	zstdMagic     = "\x28\xb5\x2f\xfd"
 )
 
-// openLayer returns a layer's tar stream. It decodes zstd itself in order to limit the size of the
-// decoder's window (maxZstdWindow).
+// openLayer returns a layer's tar stream. Like Docker, it detects the compression from the content.
+// It decodes zstd itself in order to limit the size of the decoder's window (maxZstdWindow).
 func openLayer(l v1.Layer) (io.ReadCloser, error) {
-	compressed, err := l.Compressed()
+	blob, err := l.Compressed()
 	if err != nil {
 		return nil, err
 	}
-	input := bufio.NewReader(compressed)
-	// A read error is ignored here, because the next read returns it again.
-	if magic, _ := input.Peek(len(zstdMagic)); string(magic) != zstdMagic {
-		_ = compressed.Close()
-		return l.Uncompressed()
+	input := bufio.NewReader(blob)
+	if !isZstd(input) {
+		_ = blob.Close()
+		if blob, err = l.Uncompressed(); err != nil {
+			return nil, err
+		}
+		input.Reset(blob)
 	}
-	// With a concurrency of 1 the decoder has no goroutines, and need not be closed.
-	decoder, err := zstd.NewReader(input, zstd.WithDecoderMaxWindow(maxZstdWindow), zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true))
+	content, err := decompress(input)
 	if err != nil {
-		return nil, errors.Join(err, compressed.Close())
+		return nil, errors.Join(err, blob.Close())
 	}
 	return struct {
 		io.Reader
 		io.Closer
-	}{decoder, compressed}, nil
+	}{content, blob}, nil
+}
+
+// isZstd reports whether r starts with a zstd frame or a skippable frame (RFC 8878, section 3.1).
+func isZstd(r *bufio.Reader) bool {
+	magic, err := r.Peek(len(zstdMagic))
+	return err == nil && (string(magic) == zstdMagic || magic[0]&0xf0 == 0x50 && string(magic[1:]) == "\x2a\x4d\x18")
+}
+
+// decompress removes any compression that go-containerregistry has left, such as xz or bzip2. None
+// of the decoders has a goroutine or needs to be closed.
+func decompress(r *bufio.Reader) (io.Reader, error) {
+	if isZstd(r) {
+		return zstd.NewReader(r, zstd.WithDecoderMaxWindow(maxZstdWindow), zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true))
+	}
+	if head, _ := r.Peek(16); image.IsCompressed(head) { // the next read repeats an error
+		return image.Decompress(r)
+	}
+	return r, nil
+}
+
+// sparseFactor limits the apparent size of an image's sparse files to a multiple of the limit on
+// its unpacked size. Holes take no space, but archive/tar takes time to read them.
+const sparseFactor = 32
+
+func isSparse(h *tar.Header) bool {
+	return h.Typeflag == tar.TypeGNUSparse || h.PAXRecords["GNU.sparse.size"]+h.PAXRecords["GNU.sparse.realsize"] != ""
+}
+
+// reserveEntry counts a tar entry toward the limits. sparseReader counts the data of a sparse file.
+func (u *unpacker) reserveEntry(h *tar.Header) error {
+	if !isSparse(h) {
+		return u.reserve(h.Size)
+	}
+	if u.sparseLeft -= max(0, h.Size); u.sparseLeft < 0 {
+		return ErrTooLarge
+	}
+	return u.reserve(0)
+}
+
+// sparseReader counts the blocks of a sparse file that filetree.CopySparse writes.
+type sparseReader struct {
+	r io.Reader
+	u *unpacker
+}
+
+func (s sparseReader) Read(p []byte) (int, error) {
+	n, err := s.r.Read(p)
+	if !filetree.IsZero(p[:n]) {
+		err = cmp.Or(s.u.reserve(int64(n)), s.u.space.use(n), err)
+	}
+	return n, cmp.Or(s.u.ctx.Err(), err)
 }
 
 // reserve counts a file of size bytes, plus its inode, toward the limit on the unpacked size.

@@ -39,6 +39,11 @@ type LoadOptions struct {
 // Image is a loaded image. The caller must close it.
 type Image struct {
 	v1.Image
+	// Tags lists the references under which the image was saved or pulled. They are not validated.
+	Tags []string
+	// SourceDigest is the digest of the manifest or index from which the image was pulled.
+	SourceDigest string
+
 	spool *os.File // nil if the source was not compressed
 }
 
@@ -109,11 +114,16 @@ func load(path string, o LoadOptions) (*Image, error) {
 	if spool != nil {
 		path = fmt.Sprintf("/proc/self/fd/%d", spool.Fd())
 	}
-	img, err := loadTar(path, o)
+	img := &Image{spool: spool}
+	parts, err := scan(path)
+	if err == nil {
+		img.Tags = savedTags(parts)
+		img.Image, err = loadTar(parts, o)
+	}
 	if err != nil && spool != nil {
 		err = errors.Join(err, spool.Close())
 	}
-	return &Image{Image: img, spool: spool}, err
+	return img, err
 }
 
 func headOf(path string) ([]byte, error) {
@@ -172,11 +182,8 @@ func loadDir(dir string, o LoadOptions) (v1.Image, error) {
 }
 
 // loadTar detects a tar file's format from its entries and loads it.
-func loadTar(file string, o LoadOptions) (v1.Image, error) {
-	parts, err := scan(file)
-	if err != nil {
-		return nil, err
-	}
+func loadTar(parts tarFiles, o LoadOptions) (v1.Image, error) {
+	file := parts.file
 	switch {
 	case parts.has(indexName):
 		return layoutImage(parts, o.Architecture)
@@ -237,7 +244,7 @@ func scan(file string) (tarFiles, error) {
 		if err != nil {
 			return t, err
 		}
-		if dataEnd = at; h.Typeflag == tar.TypeReg && h.PAXRecords["GNU.sparse.size"]+h.PAXRecords["GNU.sparse.realsize"] == "" {
+		if dataEnd = at; h.Typeflag == tar.TypeReg && !isSparse(h) {
 			dataEnd += h.Size // Sparse files are excluded, because their size differs from their length in the archive.
 		}
 		if h.Typeflag == tar.TypeSymlink || h.Typeflag == tar.TypeLink {

@@ -77,7 +77,7 @@ func checkDockerArchive(file string) error {
 		return fmt.Errorf("parse manifest.json: %w", err)
 	}
 	if len(images) != 1 {
-		return nil // package tarball rejects it
+		return fmt.Errorf("the archive contains %d images; save only one", len(images))
 	}
 	if len(images[0].Layers) > maxLayers {
 		return ErrMetadataTooLarge

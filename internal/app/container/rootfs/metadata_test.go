@@ -84,7 +84,7 @@ func TestMetadataLimits(t *testing.T) {
 		b := blobs{}
 		manifest := b.manifest(tt.config, tt.layers)
 		registry := b.serve(manifest)
-		_, pulled := rootfs.Pull(t.Context(), registry.Listener.Addr().String()+"/app:1", runtime.GOARCH, registry.Client().Transport)
+		_, pulled := (rootfs.Registry{Transport: registry.Client().Transport}).Pull(t.Context(), registry.Listener.Addr().String()+"/app:1", runtime.GOARCH)
 		registry.Close()
 		saved := entry{"manifest.json", `[{"Config":"c","Layers":` + array(`"l"`, tt.layers) + `}]`}
 		for source, err := range map[string]error{
@@ -124,7 +124,7 @@ func TestPulledLayersAreNotMetadata(t *testing.T) {
 	manifest := fmt.Sprintf(`{"schemaVersion":2,"config":%s,"layers":[%s]}`, b.add(types.OCIConfigJSON, "{}"), b.add(types.OCILayer, strings.Repeat(",", 5<<20)))
 	registry := b.serve(manifest)
 	defer registry.Close()
-	img, err := rootfs.Pull(t.Context(), registry.Listener.Addr().String()+"/app:1", runtime.GOARCH, registry.Client().Transport)
+	img, err := (rootfs.Registry{Transport: registry.Client().Transport}).Pull(t.Context(), registry.Listener.Addr().String()+"/app:1", runtime.GOARCH)
 	if err == nil {
 		err = img.Write(io.Discard)
 	}
@@ -145,7 +145,7 @@ func TestPullLimitsNestedIndexes(t *testing.T) {
 		_, _ = io.WriteString(w, b[strings.TrimPrefix(path.Base(r.URL.Path), "sha256:")])
 	}))
 	defer registry.Close()
-	if _, err := rootfs.Pull(t.Context(), registry.Listener.Addr().String()+"/app:1", runtime.GOARCH, registry.Client().Transport); !errors.Is(err, rootfs.ErrMetadataTooLarge) {
+	if _, err := (rootfs.Registry{Transport: registry.Client().Transport}).Pull(t.Context(), registry.Listener.Addr().String()+"/app:1", runtime.GOARCH); !errors.Is(err, rootfs.ErrMetadataTooLarge) {
 		t.Errorf("got %v, want ErrMetadataTooLarge", err)
 	}
 }

@@ -23,6 +23,9 @@ func (e *architectureError) Error() string {
 
 func checkArchitecture(img v1.Image, wanted string) error {
 	config, err := img.ConfigFile()
+	if err == nil && config.OS != "" && config.OS != "linux" {
+		return fmt.Errorf("image is for %.20q, not Linux", config.OS)
+	}
 	if err == nil && config.Architecture != "" && config.Architecture != wanted {
 		return &architectureError{"image", config.Architecture, wanted}
 	}

@@ -39,7 +39,7 @@ func TestWriteAll(t *testing.T) {
 		t.Fatal(err)
 	}
 	pull := func(architecture string) (*rootfs.Image, error) {
-		return rootfs.Pull(t.Context(), tag.String(), architecture, server.Client().Transport)
+		return (rootfs.Registry{Transport: server.Client().Transport}).Pull(t.Context(), tag.String(), architecture)
 	}
 	var archive bytes.Buffer
 	found, err := rootfs.WriteAll(&archive, []string{"amd64", "riscv64", "arm64"}, pull)

@@ -29,7 +29,7 @@ func TestPullChecksEveryRequest(t *testing.T) {
 		registry := httptest.NewServer(handler)
 		host := registry.Listener.Addr().String()
 		transport := fetch.NewTransport(func() fetch.Policy { return fetch.Policy{Allow: []string{host}} })
-		_, err := rootfs.Pull(t.Context(), host+"/app:1", runtime.GOARCH, transport)
+		_, err := (rootfs.Registry{Transport: transport}).Pull(t.Context(), host+"/app:1", runtime.GOARCH)
 		registry.Close()
 		if err == nil || !strings.Contains(err.Error(), fetch.ErrNotAllowed.Error()) || hits.Swap(0) > 0 {
 			t.Errorf("%s: %v", name, err)

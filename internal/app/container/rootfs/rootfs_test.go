@@ -163,6 +163,15 @@ func TestUnpack(t *testing.T) {
 		"above the root":         {[][]entry{{{"up -> ../../..", ""}, {"up/a", "1"}}}, []string{"a: 1", "up -> ../../.."}},
 		"hard links":             {[][]entry{{{"a", "1"}, {"d/b = a", ""}, {"c = /a", ""}}}, []string{"a: 1", "c: 1", "d/", "d/b: 1"}},
 		"no devices":             {[][]entry{{{"dev/null dev x", ""}, {"a", ""}}}, []string{"a: ", "dev/"}},
+		"link to a device":       {[][]entry{{{"a dev x", ""}, {"b = a", ""}}}, nil},
+		"link to itself":         {[][]entry{{{"a", "1"}, {"a = a", ""}}}, []string{"a: 1"}},
+		"link to lower layer":    {[][]entry{{{"a", "1"}}, {{"b = a", ""}}, {{"a", "2"}}}, []string{"a: 2", "b: 1"}},
+		"AUFS links":             {[][]entry{{{".wh..wh.plnk/", ""}, {".wh..wh.plnk/1", "1"}, {"a = .wh..wh.plnk/1", ""}}}, []string{"a: 1"}},
+		"odd paths":              {[][]entry{{{"/../a", "1"}, {".//d/./../b", "2"}}}, []string{"a: 1", "b: 2"}},
+		"opaque, not UTF-8":      {[][]entry{{{"\xff/a", ""}}, {{"\xff/.wh..wh..opq", ""}}}, []string{"\xff/"}},
+		"implied directory":      {[][]entry{{{"a", "1"}}, {{"a/b", "2"}}}, []string{"a/", "a/b: 2"}},
+		"whiteout below a file":  {[][]entry{{{"a/b", "1"}}, {{"a", "2"}, {"a/.wh.b", ""}}}, []string{"a: 2"}},
+		"late whiteout":          {[][]entry{{{"a/b", ""}}, {{"a/c", ""}, {".wh.a", ""}}}, []string{"a/", "a/c: "}},
 		"file replaces symlink":  {[][]entry{{{"a -> /b", ""}, {"b", "1"}, {"a", "2"}}}, []string{"a: 2", "b: 1"}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"time"
@@ -26,6 +27,14 @@ type Tree struct {
 	Root string
 	// Config is the image's run configuration.
 	Config v1.Config
+	// LargeIDs lists the user and group IDs above 65535 that the image uses.
+	LargeIDs []uint32
+}
+
+// storedConfig is the content of the file configName.
+type storedConfig struct {
+	v1.Config
+	LargeIDs []uint32 `json:",omitempty"`
 }
 
 // Args returns a container's command line: the image's entrypoint followed by args, or by the
@@ -39,15 +48,31 @@ func (t Tree) Args(args []string) []string {
 
 // Open opens a directory created by Unpack. It returns os.ErrNotExist if there is none.
 func Open(dir string) (Tree, error) {
-	t := Tree{Root: filepath.Join(dir, treeName)}
+	var stored storedConfig
 	data, err := os.ReadFile(filepath.Join(dir, configName))
 	if err == nil {
-		err = json.Unmarshal(data, &t.Config)
+		err = json.Unmarshal(data, &stored)
 	}
 	if err != nil {
 		return Tree{}, fmt.Errorf("open unpacked image: %w", err)
 	}
-	return t, nil
+	return Tree{Root: filepath.Join(dir, treeName), Config: stored.Config, LargeIDs: stored.LargeIDs}, nil
+}
+
+// partSuffix marks the directory of a tree that is being unpacked or removed.
+const partSuffix = ".part"
+
+// Remove deletes an unpacked image, if it exists. A crash never leaves a partial tree that Open
+// accepts. The caller must not unpack the image concurrently.
+func Remove(dir string) error {
+	part := dir + partSuffix
+	if err := os.RemoveAll(part); err != nil {
+		return err
+	}
+	if err := os.Rename(dir, part); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return os.RemoveAll(part)
 }
 
 // lockInterval is the polling interval for an image's lock. Each image has its own lock, because a
@@ -58,7 +83,7 @@ const lockInterval = 20 * time.Millisecond
 // to it, Unpack returns that tree. maxBytes limits the unpacked size. The parent of dir must be
 // readable only by root, because an image may contain setuid programs.
 func Unpack(ctx context.Context, img v1.Image, dir string, maxBytes int64) (Tree, error) {
-	part := dir + ".part"
+	part := dir + partSuffix
 	for {
 		if t, err := Open(dir); err == nil {
 			return t, nil
@@ -144,13 +169,17 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, maxBytes int64) err
 		return err
 	}
 	defer root.Close()
-	u := &unpacker{ctx: ctx, root: root, left: maxBytes, unread: maxBytes, space: space}
+	u := &unpacker{ctx: ctx, root: root, left: maxBytes, unread: maxBytes, space: space, sparseLeft: min(maxBytes, math.MaxInt64/sparseFactor) * sparseFactor}
 	for i, l := range layers {
 		if err := u.layer(l, about.RootFS.DiffIDs[i]); err != nil {
 			return fmt.Errorf("layer %d of %d: %w", i+1, len(layers), err)
 		}
 	}
-	config, err := json.Marshal(about.Config)
+	ids, err := largeIDs(tree, u.largeIDs)
+	if err != nil {
+		return err
+	}
+	config, err := json.Marshal(storedConfig{about.Config, ids})
 	if err == nil {
 		err = os.WriteFile(filepath.Join(dir, configName), config, 0o600)
 	}

@@ -22,7 +22,10 @@ func (u Users) NewNetworkNamespace() (*os.File, error) {
 // long as the file is open. /proc must belong to the caller's PID namespace.
 func (u Users) newNamespace(kind string, flags uintptr) (*os.File, error) {
 	cmd := exec.Command("cat") // any program that waits for its input will do
-	ids := []syscall.SysProcIDMap{{HostID: int(u.First), Size: RangeSize}}
+	var ids []syscall.SysProcIDMap
+	for _, m := range u.Mappings() {
+		ids = append(ids, syscall.SysProcIDMap{ContainerID: int(m.ContainerID), HostID: int(m.HostID), Size: int(m.Size)})
+	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWUSER | flags, UidMappings: ids, GidMappings: ids, GidMappingsEnableSetgroups: true,
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"io"
+	"math"
 	"os"
 	"slices"
 
@@ -19,6 +20,8 @@ import (
 // to the first ID.
 type Users struct {
 	First uint32 `json:"first"`
+	// Large maps the container's IDs from RangeSize upwards. See LargeIDs.
+	Large []specs.LinuxIDMapping `json:"large,omitempty"`
 }
 
 const (
@@ -34,27 +37,43 @@ const (
 	sandboxRanges = 256
 )
 
-// AllocateUsers reserves a range of host user IDs that no other container on this server uses. The
-// reservation is a byte-range lock on a shared file, and lasts until the returned file is closed.
-func AllocateUsers(path, id string) (Users, *os.File, error) {
+// AllocateUsers reserves a range of host user IDs that no other container on this server uses, and a
+// second range if the container has large IDs. Each reservation is a byte-range lock on a shared
+// file, and lasts until the returned file is closed.
+func AllocateUsers(path, id string, large ...uint32) (u Users, _ *os.File, _ error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return Users{}, nil, fmt.Errorf("allocate user ID range: %w", err)
 	}
+	var second uint32
+	if u.First, err = lockRange(f, id, 0); err == nil && len(large) > 0 {
+		second, err = lockRange(f, id, u.First)
+	}
+	if err != nil {
+		return Users{}, nil, errors.Join(fmt.Errorf("allocate user ID range: %w", err), f.Close())
+	}
+	for i, inside := range large {
+		u.Large = append(u.Large, specs.LinuxIDMapping{ContainerID: inside, HostID: second + uint32(i), Size: 1})
+	}
+	return u, f, nil
+}
+
+// lockRange locks a free range other than the one that starts at held, and returns its first ID.
+func lockRange(f *os.File, id string, held uint32) (first uint32, err error) {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(id)) // never fails
 	const usable = userRanges - sandboxRanges
 	for i := range uint32(usable) {
 		n := sandboxRanges + (h.Sum32()%usable+i)%usable
-		err = unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(n), Len: 1})
-		if err == nil {
-			return Users{First: firstUser + n*RangeSize}, f, nil
+		if first = firstUser + n*RangeSize; first == held {
+			continue
 		}
+		err = unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(n), Len: 1})
 		if !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EACCES) {
 			break
 		}
 	}
-	return Users{}, nil, errors.Join(fmt.Errorf("allocate user ID range: %w", err), f.Close())
+	return first, err
 }
 
 // FindUser resolves a USER or USER:GROUP name in the image at root. As in Docker, the
@@ -79,8 +98,8 @@ func FindUser(root, name string, groups ...string) (specs.User, error) {
 	if err != nil {
 		return specs.User{}, fmt.Errorf("the image has no user %q: %w", name, err)
 	}
-	if found.Uid >= RangeSize || found.Gid >= RangeSize {
-		return specs.User{}, fmt.Errorf("user %q: IDs must not exceed %d", name, RangeSize-1)
+	if uint(found.Uid) > math.MaxInt32 || uint(found.Gid) > math.MaxInt32 {
+		return specs.User{}, fmt.Errorf("user %q: IDs must not exceed %d", name, math.MaxInt32)
 	}
 	who := specs.User{UID: uint32(found.Uid), GID: uint32(found.Gid)}
 	added, err := findGroups(dir, groups)
@@ -88,7 +107,7 @@ func FindUser(root, name string, groups ...string) (specs.User, error) {
 		return specs.User{}, fmt.Errorf("look up additional groups in the image: %w", err)
 	}
 	for _, g := range slices.Concat([]int{found.Gid}, found.Sgids, added) {
-		if g >= 0 && g < RangeSize && !slices.Contains(who.AdditionalGids, uint32(g)) {
+		if g >= 0 && g <= math.MaxInt32 && !slices.Contains(who.AdditionalGids, uint32(g)) {
 			who.AdditionalGids = append(who.AdditionalGids, uint32(g))
 		}
 	}
@@ -128,7 +147,7 @@ func (u Users) Chown(who specs.User, files ...*os.File) error {
 	for _, f := range files {
 		about, err := f.Stat()
 		if err == nil && about.Mode()&os.ModeNamedPipe != 0 { // only pipes, because any other file may be the host's /dev/null
-			err = f.Chown(int(u.First+who.UID), int(u.First+who.GID))
+			err = f.Chown(u.HostID(who.UID), u.HostID(who.GID))
 		}
 		if err != nil {
 			return fmt.Errorf("chown stdio pipe: %w", err)

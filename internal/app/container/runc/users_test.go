@@ -24,7 +24,7 @@ func TestAllocateUsers(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer other.Close()
-	if first == second || first.First < firstUser || first.First%RangeSize != 0 {
+	if first.First == second.First || first.First < firstUser || first.First%RangeSize != 0 {
 		t.Errorf("got ranges starting at %#x and %#x, want distinct aligned ranges", first.First, second.First)
 	}
 	if err := held.Close(); err != nil {
@@ -35,7 +35,7 @@ func TestAllocateUsers(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer held.Close()
-	if again != first {
+	if again.First != first.First {
 		t.Errorf("range started at %#x before release and at %#x after, want the same", first.First, again.First)
 	}
 }
@@ -59,7 +59,7 @@ func TestFindUser(t *testing.T) {
 			t.Errorf("%q: got %+v, %v", name, got, err)
 		}
 	}
-	for name, want := range map[string]string{"none": `no user "none"`, "web:none": `no user "web:none"`, "70000": "IDs must not exceed 65535"} {
+	for name, want := range map[string]string{"none": `no user "none"`, "web:none": `no user "web:none"`, "2147483648": "2147483647"} {
 		if _, err := FindUser(root, name); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", name, err)
 		}

@@ -62,7 +62,7 @@ func baseBundle(s *container.Spec, root string, u runc.Users, who specs.User, mo
 	if err != nil {
 		return nil, err
 	}
-	ids := []specs.LinuxIDMapping{{HostID: u.First, Size: runc.RangeSize}}
+	ids := u.Mappings()
 	b := &specs.Spec{
 		Version:  "1.0.2",
 		Root:     &specs.Root{Path: root, Readonly: s.ReadOnly},

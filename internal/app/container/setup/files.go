@@ -40,7 +40,7 @@ func (k *creator) placeFile(f container.File, at string) error {
 		return err
 	}
 	uid, gid := cmp.Or(f.UID, &k.user.UID), cmp.Or(f.GID, &k.user.GID)
-	if err := os.Chown(at, k.hostID(*uid), k.hostID(*gid)); err != nil {
+	if err := os.Chown(at, k.users.HostID(*uid), k.users.HostID(*gid)); err != nil {
 		return err
 	}
 	if err := os.Chmod(at, cmp.Or(f.Mode, 0o444)); err != nil {

@@ -32,6 +32,14 @@ func (k *creator) placeShares(all *mounts) error {
 		}
 		all.shares = append(all.shares, container.Mount{Source: dir, Target: m.Path})
 	}
+	for i, m := range k.spec.Shares { // after the mounts, because seeding can outlast shareTimeout
+		if !m.Seed {
+			continue
+		}
+		if err := k.seed(container.ShareDir(i), container.Mount{Target: m.Path}); err != nil {
+			return fmt.Errorf("seed share %s: %w", m.Name, err)
+		}
+	}
 	return nil
 }
 

@@ -8,16 +8,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
-	"syscall"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/container/disk"
-	"github.com/argon-cluster/argon/internal/app/container/runc"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
 )
 
@@ -83,6 +81,12 @@ func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) 
 			return err
 		}
 		all.disks = append(all.disks, d)
+		dir, err := k.openVolume(source, m)
+		if err != nil {
+			return err
+		}
+		defer dir.Close()
+		source = filetree.PathOf(dir)
 	}
 	if about.Mode().IsRegular() {
 		err = os.WriteFile(at, nil, 0o600)
@@ -107,25 +111,8 @@ func (k *creator) mountVolume(m container.Mount, at string) (*disk.Disk, error) 
 	return disk.Mount(disk.Options{
 		Source: m.Source, Serve: append([]string{"/proc/self/exe"}, k.serve...), Devices: k.devices, IOGroup: k.ioGroup,
 		At: at, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, SyncMetadata: k.spec.FileServer, Log: k.log,
-		OnFormat: func(dir string) error { return k.chownVolume(dir, m.Target) },
+		OnFormat: func(dir string) error { return k.initVolume(dir, m) },
 	})
-}
-
-// chownVolume sets the owner and mode of a new volume's root directory. It copies them from the
-// directory that the image has at the mount target. If the image has no such directory, the
-// container's user becomes the owner.
-func (k *creator) chownVolume(dir, target string) error {
-	owner, mode := k.user, os.FileMode(0o755)
-	root, err := os.OpenRoot(runc.Root)
-	if err != nil {
-		return err
-	}
-	defer root.Close()
-	if about, err := root.Stat(strings.Trim(filepath.Clean(target), "/")); err == nil && about.IsDir() {
-		sys := about.Sys().(*syscall.Stat_t)
-		owner, mode = specs.User{UID: sys.Uid - k.users.First, GID: sys.Gid - k.users.First}, about.Mode()
-	}
-	return errors.Join(os.Chown(dir, int(owner.UID), int(owner.GID)), os.Chmod(dir, mode))
 }
 
 // devices returns the block devices of the volumes, for a file server. Ganesha puts a file system ID

@@ -41,7 +41,7 @@ func (s Apps) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*ar
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.CreateAppResponse{App: view}, nil
+	return &argonv1.CreateAppResponse{App: view, Warnings: imageWarnings(s.Parts.CachedState(ctx), view.GetApp())}, nil
 }
 
 // PlanCreate validates a new app and adds its creation to a transaction. The subvolume is nil except
@@ -70,6 +70,7 @@ func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppReque
 	// record, so two such transactions conflict if they run concurrently. See planMachine.
 	txn.Create(g).Put(proto.CloneOf(ops.OldestServer(st)))
 	holdGroupOwner(st, g, txn)
+	guardImage(st, g, txn)
 	machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
 	machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
 	return nil
@@ -86,7 +87,7 @@ func (s Apps) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argonv1.
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.SetAppResponse{App: view}, nil
+	return &argonv1.SetAppResponse{App: view, Warnings: imageWarnings(s.Parts.CachedState(ctx), view.GetApp())}, nil
 }
 
 // PlanUpdate validates a change and applies it to g, which must be a copy of the app's record.
@@ -228,6 +229,7 @@ func (s Apps) change(ctx context.Context, req ops.RecordRequest, change func(*ca
 		s.Parts.SetChangedBy(ctx, st, g.GetMeta())
 		txn.Put(g)
 		holdGroupOwner(st, g, txn)
+		guardImage(st, g, txn)
 		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
 		machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
 		// Serialize the changes that could together claim a port twice or close a dependency cycle.

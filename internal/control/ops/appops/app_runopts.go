@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"net/netip"
 	"path"
 	"regexp"
@@ -99,8 +100,8 @@ func checkUser(text string) error {
 
 func checkAccount(kind, name string) error {
 	id, _ := strconv.ParseUint(name, 10, 64) // zero for a name
-	if !accountName.MatchString(name) || id > runopts.MaxID {
-		return fmt.Errorf("invalid %s %.40q (want a name, or a number up to %d)", kind, name, runopts.MaxID)
+	if !accountName.MatchString(name) || id > math.MaxInt32 {
+		return fmt.Errorf("invalid %s %.40q (want a name, or a number up to %d)", kind, name, math.MaxInt32)
 	}
 	return nil
 }

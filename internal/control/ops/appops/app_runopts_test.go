@@ -16,7 +16,7 @@ func TestInvalidRunOptions(t *testing.T) {
 		{`capabilities: "ALL"`, "unknown capability"},
 		{`capabilities: "NET_ADMIN"`, "cannot be combined with shares"},
 		{`drop_capabilities: "net_raw"`, "unknown capability"},
-		{`additional_groups: "70000"`, "invalid group"},
+		{`additional_groups: "2147483648"`, "invalid group"},
 		{`user: "-1"`, "invalid user"},
 		{`command: ["", "x"]`, "executable is empty"},
 		{`stop_signal: "SIGNONE"`, "invalid stop signal"},

@@ -28,6 +28,9 @@ var SHA256Pattern = regexp.MustCompile(`^[0-9a-fA-F]{64}$`)
 // Images implements the operations on images.
 type Images struct {
 	Parts *ops.Parts
+	// PendingLogins holds logins that are about to be stored, by host. Resolve tries them first, so
+	// that a plan can both replace a password and detect a new image.
+	PendingLogins map[string]image.Login
 }
 
 type importStream = ops.Stream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]
@@ -47,7 +50,7 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 	if st.Servers.Get(s.Parts.ServerID).GetWitness() {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and stores no images: import on another server", ops.Resource{Kind: "server", Name: ops.ServerName(st, s.Parts.ServerID)})
 	}
-	if _, ok := ops.ByName(&st.Images, header.GetName()); ok {
+	if _, ok := ops.ByName(&st.Images, header.GetName()); ok && !header.GetAutomatic() {
 		return ops.AlreadyExists("image", header.GetName())
 	}
 	if err := ops.CheckStorageQuota(st, max(header.GetSizeBytes(), 1)); err != nil {
@@ -74,6 +77,9 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 	} else if req.URL == "" {
 		req.Data = &ops.UploadReader[argonv1.ImportImageRequest_Header, *argonv1.ImportImageRequest]{Receive: stream.Receive}
 	}
+	if req.Login, err = s.loginForURL(ctx, st, req.URL); err != nil {
+		return err
+	}
 	id := catalog.NewID()
 	staged, err := s.Parts.Images.Import(ctx, id, req, ops.ThrottleProgress(func(g image.Progress) error {
 		return stream.Send(&argonv1.ImportImageResponse{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)})
@@ -94,7 +100,7 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 	if record == nil {
 		return ops.NotFound("image", header.GetName()) // removed concurrently
 	}
-	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "image", id, header.GetName(), "image-imported", "imported from "+record.GetSource())
+	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "image", id, record.GetMeta().GetName(), "image-imported", "imported from "+record.GetSource())
 	return stream.Send(&argonv1.ImportImageResponse{
 		Phase: "done", DoneBytes: record.GetSizeBytes(), TotalBytes: record.GetSizeBytes(), Image: record,
 	})
@@ -130,6 +136,9 @@ func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, err
 	if !ops.IsKnownEnum(header.GetArchitecture()) {
 		return nil, ops.Invalidf("image %s: invalid architecture %d", header.GetName(), header.GetArchitecture())
 	}
+	if f := image.Format(header.GetFormat()); header.GetAutomatic() && f != image.App && f != image.AppDisk {
+		return nil, ops.Invalidf("image %s: only app images can be garbage-collected automatically", header.GetName())
+	}
 	if header.GetSizeBytes() > image.MaxSize {
 		return nil, ops.Invalidf("image %s: size of %d bytes is too large", header.GetName(), header.GetSizeBytes())
 	}
@@ -149,11 +158,12 @@ func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.I
 	tried := false
 	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		tried = false
-		if _, ok := ops.ByName(&st.Images, header.GetName()); ok {
+		name := freeName(st, header.GetName())
+		if name != header.GetName() && !header.GetAutomatic() {
 			return ops.AlreadyExists("image", header.GetName())
 		}
-		txn.Create(&argonv1.Image{
-			Meta:          &argonv1.Meta{Id: id, Project: st.Project(), Name: header.GetName()},
+		i := &argonv1.Image{
+			Meta:          &argonv1.Meta{Id: id, Project: st.Project(), Name: name},
 			SizeBytes:     uint64(staged.Size),
 			Sha256:        staged.SHA256,
 			SourceFormat:  string(staged.Format),
@@ -161,7 +171,14 @@ func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.I
 			Copies:        []*argonv1.ImageCopy{{ServerId: p.ServerID, Ready: true}},
 			Hints:         MachineHints(staged.Hints),
 			Architectures: staged.Architectures,
-		})
+			Config:        staged.App.Config,
+			SourceDigest:  staged.App.Digest,
+			Automatic:     header.GetAutomatic(),
+		}
+		if staged.Format == image.App {
+			moveTags(st, txn, i, staged.App.Tags...)
+		}
+		txn.Create(i)
 		tried = true
 		return nil
 	})

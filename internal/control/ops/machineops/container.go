@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -37,6 +38,8 @@ func CheckMounts(is ops.Resource, volumes []*argonv1.AppVolume) error {
 			return ops.Invalidf("%s: volume %s: invalid mount path %q (want an absolute directory path such as /data)", is, v.GetName(), v.GetPath())
 		case strings.Contains(at, ":"):
 			return ops.Invalidf("%s: volume %s: mount path %q contains a colon: remove options such as :ro and :rw, and set readOnly for a read-only mount", is, v.GetName(), v.GetPath())
+		case !validSubPath(v.GetSubPath()):
+			return ops.Invalidf("%s: volume %s: invalid sub-path %.60q (want a relative path inside the volume, at most %d bytes)", is, v.GetName(), v.GetSubPath(), maxSubPath)
 		case seen[v.GetName()]:
 			return ops.Invalidf("%s: duplicate volume %s", is, v.GetName())
 		case seen[at]:
@@ -52,6 +55,12 @@ func CheckMounts(is ops.Resource, volumes []*argonv1.AppVolume) error {
 		}
 	}
 	return nil
+}
+
+const maxSubPath = 255
+
+func validSubPath(p string) bool {
+	return p == "" || filepath.IsLocal(p) && len(p) <= maxSubPath && !strings.ContainsRune(p, 0)
 }
 
 // CheckEnvironment validates a container's environment variables and working directory.
@@ -94,6 +103,9 @@ func CheckSecrets(st *catalog.State, is ops.Resource, c *argonv1.Container, volu
 		}
 		if store := cephrecord.StoreWithKey(st, use.GetName()); store != nil {
 			return ops.Errorf(ops.ReasonNotAllowed, "%s: secret %s is the key of store %s, and cannot be given to a workload", is, use.GetName(), store.GetMeta().GetName())
+		}
+		if r := s.GetRegistry(); r != nil {
+			return ops.Errorf(ops.ReasonNotAllowed, "%s: secret %s is the login for registry %s, and cannot be given to a workload", is, use.GetName(), r.GetHost())
 		}
 		use.Version = secret.Latest(s)
 		if use.GetVariable() == "" {

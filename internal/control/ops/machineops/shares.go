@@ -49,6 +49,8 @@ func CheckShares(st *catalog.State, is ops.Resource, s *argonv1.MachineSpec, tak
 		case !slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == network }):
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: share %s is in network %s, and the %s has no NIC there",
 				is, use.GetName(), st.Networks.Get(network).GetMeta().GetName(), is.Kind)
+		case use.GetSeed() && is.Kind == "machine":
+			return ops.Invalidf("%s: share %s: only an app can seed a share", is, use.GetName())
 		case use.GetPath() == "" && is.Kind == "machine":
 			continue
 		}

@@ -45,6 +45,9 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 		old, known := ops.ByName(&st.Secrets, name)
 		next := &argonv1.Secret{Meta: st.NewMeta(name)}
 		same = false
+		if r := old.GetRegistry(); r != nil {
+			return ops.Errorf(ops.ReasonInUse, "%s is the login for registry %s: log in again to change it", ops.Resource{Kind: "secret", Name: name}, r.GetHost())
+		}
 		if known {
 			if err := cmp.Or(ops.CheckRevision("secret", old.GetMeta(), req), checkNotStoreKey(st, name)); err != nil {
 				return err

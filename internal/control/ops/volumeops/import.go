@@ -66,7 +66,7 @@ func (s Volumes) ImportVolume(ctx context.Context, from importVolumeStream) erro
 		v, err = i.importImage(ctx, data)
 	}
 	if err != nil {
-		return prefixError("volume "+header.GetName(), err)
+		return ops.PrefixError("volume "+header.GetName(), err)
 	}
 	if st, err = s.Parts.CurrentState(ctx); err != nil {
 		return err
@@ -77,15 +77,6 @@ func (s Volumes) ImportVolume(ctx context.Context, from importVolumeStream) erro
 	}
 	s.Parts.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", v.GetMeta().GetId(), header.GetName(), "volume-imported", i.summary)
 	return from.Send(res)
-}
-
-// prefixError prefixes the message of err with its subject, preserving the reason code.
-func prefixError(what string, err error) error {
-	var coded *ops.Error
-	if errors.As(err, &coded) {
-		return ops.WithMessage(coded, fmt.Sprintf("%s: %s", what, coded.Error()))
-	}
-	return fmt.Errorf("%s: %w", what, err)
 }
 
 // importer holds the state of one import.

@@ -64,7 +64,7 @@ func Mounts(st *catalog.State, m *argonv1.Machine) (list []share.Mount, err erro
 		}
 		// A direct mount bypasses the export, so it must enforce the share's setting itself.
 		readOnly := use.GetReadOnly() || m.GetInstanceOf() != nil && InCeph(st, use.GetName()) && Settings(Named(st, use.GetName())).GetReadOnly()
-		list = append(list, share.Mount{Name: use.GetName(), Address: addresses[0], Path: use.GetPath(), ReadOnly: readOnly})
+		list = append(list, share.Mount{Name: use.GetName(), Address: addresses[0], Path: use.GetPath(), ReadOnly: readOnly, Seed: use.GetSeed() && CanSeed(st, use)})
 	}
 	return list, nil
 }
@@ -190,4 +190,10 @@ const warnPercent = 90
 // AlmostFull reports whether a share's usage deserves a warning.
 func AlmostFull(u *argonv1.ShareUsage) bool {
 	return u.GetTotalBytes() > 0 && u.GetUsedBytes() >= u.GetTotalBytes()/100*warnPercent
+}
+
+// CanSeed reports whether a mount can create files with any owner, which seeding requires.
+func CanSeed(st *catalog.State, use *argonv1.ShareMount) bool {
+	export := Settings(Named(st, use.GetName()))
+	return !use.GetReadOnly() && !export.GetReadOnly() && !export.GetRootSquash()
 }

@@ -39,6 +39,10 @@ type Mount struct {
 	ReadOnly bool   `json:"read_only,omitempty"`
 	// FileSystem is the type that a blank disk is formatted with: ext4 (the default) or xfs.
 	FileSystem string `json:"file_system,omitempty"`
+	// NoCopy keeps an empty volume from being seeded with the image's files.
+	NoCopy bool `json:"no_copy,omitempty"`
+	// SubPath is the directory of the volume to mount. Empty means its root.
+	SubPath string `json:"sub_path,omitempty"`
 }
 
 // File is a file that is kept in memory, such as a secret.

@@ -1,23 +1,14 @@
 import { rpc } from "@/api/rpc";
 import { type Live, live, type Named } from "@/api/store";
-import { importImage } from "@/api/upload";
 import { DesiredState } from "@/gen/argon/v1/machine_pb";
-import {
-  action,
-  type Actions,
-  type Field,
-  nameField,
-  networkField,
-  on,
-  type Submission,
-  type Values,
-} from "@/lib/action";
+import { action, type Actions, type Field, nameField, networkField, on } from "@/lib/action";
 import { exactSize } from "@/lib/format";
 import { lines, match, parsePublishedPorts, parseSize, removedKeys } from "@/lib/parse";
 import { href, leave, navigate, pathOf } from "@/lib/router";
 import { lifecycleFields, parseHealthCheck, parseLifecycle } from "@/pages/apps/lifecycle";
 import { parseRuntimeOptions, runtimeFields } from "@/pages/apps/options";
 import { imagesOfFormat } from "@/pages/storage/images";
+import { pullField, resolveImage } from "@/pages/storage/registries";
 
 const imageField: Field = {
   label: "Image",
@@ -34,29 +25,16 @@ const environmentField: Field = {
 };
 const instancesField: Field = { label: "Instances", type: "number", flag: "instances", required: true, value: 1 };
 
-/** Returns the name of the project's image for a reference. Like the CLI, it pulls the image if necessary. */
-async function resolveImage({ image, project }: Values, { onProgress }: Submission): Promise<string> {
-  const url = `oci://${image}`;
-  const known =
-    live.image.find(image, project) ??
-    live.image.in(project).find((i) => i.record.source === url && i.record.sourceFormat === "app");
-  if (known) return known.name;
-  const base =
-    image
-      .toLowerCase()
-      .replace(/^.*\//, "")
-      .slice(0, 50)
-      .match(/[a-z0-9]+/g)
-      ?.join("-") ?? "image";
-  let name = base;
-  for (let n = 2; live.image.find(name, project); n++) name = `${base}-${n}`;
-  await importImage({ name, format: "app", url, source: url }, project, onProgress);
-  return name;
-}
+const volumeSyntax = "NAME:PATH[,size=SIZE][,subpath=DIR][,nocopy]";
 
 function parseVolume(line: string) {
-  const [name, path, size] = match(line, /^([^:]+):([^,]+)(?:,size=(.+))?$/, "volume", "NAME:PATH[,size=SIZE]");
-  return { name, path, sizeBytes: parseSize(size) };
+  const [name, path, size, subPath, noCopy] = match(
+    line,
+    /^([^:]+):([^,]+)(?:,size=([^,]+))?(?:,subpath=([^,]+))?(,nocopy)?$/,
+    "volume",
+    volumeSyntax,
+  );
+  return { name, path, sizeBytes: parseSize(size), subPath, noCopy: !!noCopy };
 }
 
 function parseSecret(line: string) {
@@ -70,6 +48,7 @@ export const runApp = (job: boolean) =>
     fields: {
       name: nameField,
       image: imageField,
+      pull: pullField,
       memory: { label: "Memory", flag: "memory", placeholder: "256MiB" },
       singleton: {
         label: "Singleton",
@@ -93,7 +72,7 @@ export const runApp = (job: boolean) =>
       },
       args: { label: "Arguments", type: "list", hint: "One on each line." },
       env: environmentField,
-      volumes: { label: "Volumes", type: "list", flag: "volume", hint: "NAME:PATH[,size=SIZE]" },
+      volumes: { label: "Volumes", type: "list", flag: "volume", hint: volumeSyntax },
       secrets: { label: "Secret variables", type: "list", flag: "env-secret", hint: "NAME=SECRET" },
       ...runtimeFields,
     },
@@ -142,6 +121,7 @@ function update(app: Live<"app">) {
       description: "Instances are replaced in a rolling update.",
       fields: {
         image: { ...imageField, value: app.view.image, when: () => !container.bus },
+        pull: { ...pullField, when: (v) => v.image && v.image !== app.view.image },
         memory: { label: "Memory", flag: "memory", required: true, value: exactSize(template.memoryBytes) },
         env: { ...environmentField, value: container.environment },
       },

@@ -2,9 +2,11 @@ import { rpc } from "@/api/rpc";
 import { live, type Live, type Named, names, serverName } from "@/api/store";
 import { importImage, uploadImage } from "@/api/upload";
 import { TaskState } from "@/gen/argon/v1/task_service_pb";
-import { action, type Action, type Field, nameField, removal, type Values } from "@/lib/action";
+import { action, type Action, type Field, nameField, on, removal, type Values } from "@/lib/action";
+import { resolveImage } from "@/pages/storage/registries";
 import { TaskTable } from "@/pages/tasks";
 import { col } from "@/ui/columns";
+import { Facts } from "@/ui/display";
 import { List } from "@/ui/table";
 import { toastError } from "@/ui/toast";
 
@@ -63,6 +65,53 @@ const remove = (image: Named) =>
     request: (v) => ({ name: image.name, flatten: !!v.flatten }),
   });
 
+const pull = (): Action => ({
+  label: "Pull image",
+  method: rpc.image.pullImage,
+  fields: { image: { label: "Reference", required: true, hint: "Such as nginx:1.27." } },
+  command: (v) => ["image", "pull", v.image || "REFERENCE"],
+  async run(v, submission) {
+    await resolveImage({ ...v, pull: "always" }, submission);
+  },
+});
+
+const prune = () =>
+  action(rpc.image.pruneImages, {
+    label: "Prune images",
+    danger: "Automatically imported images that no app revision, instance or volume uses are deleted.",
+    command: () => ["image", "prune"],
+    request: () => ({}),
+    done: ({ images }) => `Removed: ${images.map((i) => i.meta?.name).join(", ") || "none"}`,
+  });
+
+const showConfig = (subject: Named) =>
+  action(rpc.image.getImage, {
+    ...on(subject, "Show configuration", "image show"),
+    done({ image }) {
+      const config = image?.config;
+      const labels = Object.entries(config?.labels ?? {}).map((label) => label.join("="));
+      return (
+        <Facts
+          of={{
+            Tags: image?.tags.join(" "),
+            Digest: image?.sourceDigest,
+            Entrypoint: config?.entrypoint.join(" "),
+            Command: config?.command.join(" "),
+            User: config?.user,
+            "Working directory": config?.workDir,
+            Environment: config?.environment.join(" "),
+            "Stop signal": config?.stopSignal,
+            "Exposed ports": config?.exposedPorts.join(" "),
+            Volumes: config?.volumes.join(" "),
+            "Health check": config?.health?.command.join(" "),
+            Labels: labels.join(" "),
+            Warnings: config?.warnings.join("; "),
+          }}
+        />
+      );
+    },
+  });
+
 export function Images() {
   const imports = live.task.visible.filter((t) => t.record.kind === "image");
   return (
@@ -75,8 +124,8 @@ export function Images() {
       <List<Live<"image">>
         label="images"
         rows={live.image.visible}
-        actions={imageImports()}
-        menu={(i) => [remove(i)]}
+        actions={[...imageImports(), pull(), prune()]}
+        menu={(i) => [i.record.config && showConfig(i), remove(i)]}
         columns={[
           col.name(),
           col.state((i) =>

@@ -19,6 +19,7 @@ import { lines, parseSize } from "@/lib/parse";
 import { machineState } from "@/pages/machines/actions";
 import { seesCluster } from "@/pages/servers/list";
 import { Images } from "@/pages/storage/images";
+import { Registries } from "@/pages/storage/registries";
 import { Snapshots, Volumes } from "@/pages/storage/volumes";
 import { col } from "@/ui/columns";
 import { Bullets } from "@/ui/display";
@@ -180,6 +181,7 @@ export function StoragePage() {
           Snapshots: <Snapshots volumes={live.volume.visible} />,
           Shares: <Shares />,
           Images: <Images />,
+          Registries: <Registries />,
           Disks: seesCluster() && <Disks servers={live.server.all} />,
           Stores: <Stores />,
         }}

@@ -1,0 +1,33 @@
+package catalog
+
+import (
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func toRevisionImage(id string) string { return "revision-image/" + id }
+
+// RevisionImages returns the IDs of the images in an app's current and earlier revisions.
+func RevisionImages(g *argonv1.App) []string {
+	ids := []string{g.GetSpec().GetTemplate().GetContainer().GetImageId()}
+	for _, r := range g.GetHistory() {
+		ids = append(ids, r.GetSpec().GetTemplate().GetContainer().GetImageId())
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// ImageReferenced reports whether any revision of an app, an instance or a volume needs an image.
+func (st *State) ImageReferenced(id string) bool {
+	for range st.Apps.Linked(toRevisionImage(id)) {
+		return true
+	}
+	for range st.Machines.Linked(toImage(id)) {
+		return true
+	}
+	for range st.ClonesOfImage(id) {
+		return true
+	}
+	return false
+}

@@ -1,0 +1,68 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// KindRegistry is the name that YAML documents use for registry logins, which the catalog stores
+// as secrets. The name of such a document is the registry's host.
+const KindRegistry = "registry"
+
+// normalizeRegistry gives a registry's document the name under which the login is stored.
+func (d *Document) normalizeRegistry() error {
+	req, ok := d.Request.(*argonv1.SetRegistryRequest)
+	if !ok {
+		return nil
+	}
+	host, err := image.ParseRegistry(d.Name)
+	if err != nil {
+		return fmt.Errorf("%s: %w", d.Where, err)
+	}
+	d.Name, req.Name = host, host
+	return nil
+}
+
+// readRegistries includes the passwords, so that a plan can compare them. Plans and exports never
+// print them.
+func (p *State) readRegistries(ctx context.Context, c Service) error {
+	st, err := c.Parts.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	for s := range st.Secrets.InProject() {
+		r := s.GetRegistry()
+		if r == nil {
+			continue
+		}
+		// An unreadable password counts as absent, so that a document can replace it.
+		login, _ := c.Images.Login(ctx, st, r.GetHost())
+		meta := proto.CloneOf(s.GetMeta())
+		meta.Name = r.GetHost()
+		p.add(KindRegistry, meta, &argonv1.SetRegistryRequest{
+			Name: r.GetHost(), Username: r.GetUsername(), Password: login.Password, CaPem: r.GetCaPem(), PlainHttp: r.GetPlainHttp(),
+		})
+	}
+	return nil
+}
+
+func writeRegistry(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) error {
+	_, err := mutate(ctx, c, c.Images.SetRegistry, s.desired.(*argonv1.SetRegistryRequest))
+	return err
+}
+
+// declaredLogins returns the logins that the documents define in full, by host.
+func declaredLogins(desired []*Document) map[string]image.Login {
+	logins := map[string]image.Login{}
+	for _, d := range desired {
+		if r, ok := d.Request.(*argonv1.SetRegistryRequest); ok && r.GetPassword() != "" {
+			logins[d.Name] = image.Login{Username: r.GetUsername(), Password: r.GetPassword(), CAPEM: r.GetCaPem(), PlainHTTP: r.GetPlainHttp()}
+		}
+	}
+	return logins
+}
