@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -66,7 +67,7 @@ func iommuHost(t *testing.T, index int, name string) harness.DebianHost {
 // servers.
 func TestPassthrough(t *testing.T) {
 	harness.NeedRoot(t)
-	c := operator{harness.Up(t, devcluster.Options{Servers: 1, Netns: true, Settings: &argonv1.Settings{Lease: durationpb.New(emulatedLease)}})}
+	c := operator{harness.Up(t, devcluster.Options{Servers: 1, Netns: true, Settings: &argonv1.Settings{Lease: durationpb.New(45 * time.Second)}})}
 	readsDisksOf := func(machine, server string) {
 		t.Helper()
 		c.awaitOutput("machine ls", machine+` +running +`+server)
@@ -75,17 +76,18 @@ func TestPassthrough(t *testing.T) {
 		console.Expect("usb of " + server)
 		t.Logf("%s has read the disks of %s\n%s", machine, server, c.run("device-pool devices"))
 	}
-	iommuHost(t, 0, "a").Join(c.Cluster, "a", "--roles", "compute")
+	iommuHost(t, 0, "east").Join(c.Cluster, "east", "--roles", "compute")
 	c.run("image import reader " + smallDisk(t, diskReader) + " --format raw")
 	c.run("device-pool create ssd --pci 1b36:0010")
 	c.run("device-pool create stick --usb 46f4:0001")
-	c.awaitOutput("device-pool devices --on a", `(?s)eth0 is up.*00:10.0[^\n]*is mounted.*00:1f.2[^\n]*group also contains`)
+	c.awaitOutput("device-pool devices --on east", `(?s)eth0 is up.*00:10.0[^\n]*is mounted.*00:1f.2[^\n]*group also contains`)
 
 	const options = " --image reader --replicas 1 --network user --memory 32MiB --stop-timeout 1s --no-wait"
 	c.run("machine create one --host-device ssd,stick --huge-pages 2MiB --cpuset 0" + options)
-	readsDisksOf("one", "a")
+	readsDisksOf("one", "east")
 	c.awaitOutput("events", "has opened /dev/nvme")
-	c.awaitOutput("device-pool devices --on a", `00:12.0 .* vfio-pci .* used by machine one`)
+	c.awaitOutput("server show east", "each machine runs as its own user")
+	c.awaitOutput("device-pool devices --on east", `00:12.0 .* vfio-pci .* used by machine one`)
 	c.refuses("machine create two --host-device stick"+options, "a free device from pool stick")
 	c.refuses("machine create two --huge-pages 2MiB"+options, "free in huge pages")
 	c.refuses("device-pool rm ssd", "used by machine one")
@@ -93,17 +95,17 @@ func TestPassthrough(t *testing.T) {
 		c.refuses("machine "+verb+" one", "passed-through host devices")
 	}
 
-	powerOffB := iommuHost(t, 1, "b").Join(c.Cluster, "b", "--roles", "compute")
-	c.awaitOutput("device-pool show stick", `b/\S+: free`)
-	c.run("server drain a")
-	readsDisksOf("one", "b")
-	c.awaitOutput("device-pool devices --on a", `00:12.0 .* nvme .* free`)
-	c.run("server activate a")
-	powerOffB()
-	readsDisksOf("one", "a")
+	powerOffWest := iommuHost(t, 1, "west").Join(c.Cluster, "west", "--roles", "compute")
+	c.awaitOutput("device-pool show stick", `west/\S+: free`)
+	c.run("server drain east --yes")
+	readsDisksOf("one", "west")
+	c.awaitOutput("device-pool devices --on east", `00:12.0 .* nvme .* free`)
+	c.run("server activate east")
+	powerOffWest()
+	readsDisksOf("one", "east")
 
 	c.run("machine stop one --force")
-	c.awaitOutput("device-pool show stick", `a/\S+: free`)
+	c.awaitOutput("device-pool show stick", `east/\S+: free`)
 	c.run("machine create two --chipset q35 --host-device ssd,stick" + options)
-	readsDisksOf("two", "a")
+	readsDisksOf("two", "east")
 }

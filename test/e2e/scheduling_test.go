@@ -124,7 +124,7 @@ func TestPause(t *testing.T) {
 		t.Errorf("a daemon restart or a thaw unpaused the machine: %v", events)
 	}
 
-	c.run("server drain s2 --allow-downtime")
+	c.run("server drain s2 --allow-downtime --yes")
 	c.awaitOutput("machine ls", `web +paused +s1`)
 	c.run("server activate s2")
 	c.run("machine migrate web --to s2")

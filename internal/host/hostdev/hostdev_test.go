@@ -54,6 +54,7 @@ func TestUnsafeDevicesAreRefused(t *testing.T) {
 		"nvme0n1p2 is mounted":           {"proc/self/mountinfo=30 1 259:2 / / rw - ext4 /dev/root rw"},
 		"used for swap":                  {"proc/swaps=/dev/nvme0n1p2 partition"},
 		"belongs to dm-0":                {"sys/virtual/p2/holders/dm-0="},
+		"claimed USB device 1-2":         {"$F1/usb1/1-2/1-2:1.0/driver->usbfs", usbDevices + "/1-2:1.0->$ROOT/$F1/usb1/1-2/1-2:1.0"},
 		"boot display":                   {"$F0/boot_vga=1", "$F0/driver->i915"},
 		"virtual functions":              {"$F0/sriov_numvfs=4"},
 		"has opened /dev/dri/renderD128": {"proc/42/fd/3->/dev/dri/renderD128"},

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"iter"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -22,7 +23,7 @@ const (
 	blockClass = "sys/class/block"
 )
 
-// use is an active network interface or disk of the host.
+// use is an active network interface, disk or USB device of the host.
 type use struct{ sysfsPath, reason string }
 
 // provides reports whether a path in sysfs belongs to a device or to one of its descendants.
@@ -41,6 +42,13 @@ func (t tree) uses() (found []use) {
 			found = append(found, use{path, "network interface " + name + " is up"})
 		} else if master := t.linkName(netClass, name, "master"); master != "" {
 			found = append(found, use{path, "network interface " + name + " belongs to " + master})
+		}
+	}
+	for _, name := range t.list(usbDevices) {
+		if port, _, _ := strings.Cut(name, ":"); t.linkName(usbDevices, name, "driver") == "usbfs" {
+			// Only the controller counts as used, so that a machine can restart with its own device.
+			hub := filepath.Join(t.target(usbDevices, name), "../..")
+			found = append(found, use{hub, "a guest or a process has claimed USB device " + port})
 		}
 	}
 	active := strings.Fields(t.read("proc/self/mountinfo") + " " + t.read("proc/swaps"))

@@ -206,7 +206,7 @@ func withQEMULog(err error, log string) error {
 	}
 	lines := bytes.Split(bytes.TrimSpace(data), []byte("\n"))
 	last := printable(string(lines[len(lines)-1]), maxLogLineBytes)
-	if last == "" {
+	if last == "" || strings.Contains(last, "QEMU waiting for connection") { // See monitorWait.
 		return err
 	}
 	return fmt.Errorf("QEMU reported: %s: %w", last, err)

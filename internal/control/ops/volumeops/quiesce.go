@@ -92,6 +92,9 @@ func holdFreeze(ctx context.Context, cancel context.CancelFunc, hold func(contex
 // agent, the callback runs without a freeze. err is the callback's error. freezeErr, if non-nil,
 // explains why the file systems were not frozen for the whole call.
 func (fr *Freezer) WithFrozen(ctx context.Context, p *ops.Parts, m *argonv1.Machine, do func() error) (freezeErr, err error) {
+	if record.PausedByRequest(m) { // The guest agent could not respond.
+		return errors.New("machine is paused"), do()
+	}
 	var f freeze
 	switch m.GetAssignment().GetServerId() {
 	case "":
@@ -114,9 +117,6 @@ func (fr *Freezer) WithFrozen(ctx context.Context, p *ops.Parts, m *argonv1.Mach
 
 // FreezeLocal freezes a guest of this server.
 func (fr *Freezer) FreezeLocal(ctx context.Context, p *ops.Parts, m *argonv1.Machine) (freeze, error) {
-	if record.PausedByRequest(m) { // The guest agent could not respond.
-		return freeze{}, errors.New("machine is paused")
-	}
 	id := m.GetMeta().GetId()
 	unlock, err := fr.lock(ctx, id)
 	if err != nil {
