@@ -224,7 +224,7 @@ func TestPrune(t *testing.T) {
 	a.must(a.applyTwice("{kind: volume, name: old, deletionProtection: false}"))
 	a.expect(keep+"{kind: volume, name: vm}", prune+" --yes --force", 1, "would destroy volume vm")
 	a.expect(keep, "diff -f - --prune -l stack=shop", 1, "machine vm: remove, with volume vm\nvolume old: remove\n")
-	a.expect(fresh, prune+" --yes --force --dry-run", 0, "volume used-1 is not pruned, because app web depends on it")
+	a.expect(fresh, prune+" --yes --force --dry-run", 0, "volume used-1 is kept, because app web depends on it")
 	a.expect(fresh, prune+" --yes", 1, "--force")
 	a.expect(fresh, prune+" --force", 1, "not confirmed")
 	shop := map[string]string{"stack": "shop"}
@@ -265,7 +265,7 @@ func TestPruneKeepsClones(t *testing.T) {
 	const (
 		source = "{kind: machine, name: vm, image: debian, stopped: true, labels: {stack: shop, role: db}}"
 		diff   = "diff -f - --prune -l stack=shop"
-		kept   = "machine twin is not pruned, because it inherited the label stack"
+		kept   = "machine twin is kept, because it inherited the label stack"
 	)
 	a.must(a.applyTwice(source))
 	a.argon("", "machine", "clone", "vm", "twin", "--stopped", "--no-wait")

@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
+	"github.com/argon-cluster/argon/internal/compose"
 	"github.com/argon-cluster/argon/internal/control/authn"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
@@ -42,6 +43,7 @@ type API struct {
 
 	freezer *volumeops.Freezer
 	hasher  *authn.Hasher
+	compose compose.Uploads
 	// limiter limits logins, and the audit entries of each caller.
 	limiter authn.Limiter
 	// backups holds the IDs of the confined servers that are receiving a copy of the catalog.
@@ -58,7 +60,7 @@ type API struct {
 
 // New returns the API of a server.
 func New(local Local, log *slog.Logger) *API {
-	return &API{local: local, log: log, freezer: volumeops.NewFreezer(), hasher: authn.NewHasher(), recorder: taskops.NewRecorder(permissionOf)}
+	return &API{local: local, log: log, freezer: volumeops.NewFreezer(), hasher: authn.NewHasher(), compose: compose.NewUploads(), recorder: taskops.NewRecorder(permissionOf)}
 }
 
 // Handler returns the API's HTTP handler, which must be wrapped with [ForSocket] or [ForTLS].

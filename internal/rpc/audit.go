@@ -125,7 +125,8 @@ func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID stri
 	}
 	describeRequest(e, c.request)
 	if spec := accessSettings(c.request); spec != nil && c.err == nil {
-		e.Message = describeSettings(spec, c.request) + ", " + e.GetMessage()
+		e.Audit.Details = describeSettings(spec, c.request)
+		e.Message = e.GetAudit().GetDetails() + ", " + e.GetMessage()
 	}
 	if reason != "" {
 		e.Severity, e.Message = argonv1.Severity_SEVERITY_WARNING, e.GetMessage()+"; "+record.FormatEnum(result)

@@ -6,6 +6,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/compose"
 	"github.com/argon-cluster/argon/internal/control/apply"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
@@ -460,6 +461,10 @@ func (h resourceHandler) Apply(ctx context.Context, req *connect.Request[argonv1
 
 func (h resourceHandler) Prune(ctx context.Context, req *connect.Request[argonv1.PruneRequest]) (*connect.Response[argonv1.PruneResponse], error) {
 	return unary(ctx, req, h.api.resources, apply.Service.Prune)
+}
+
+func (h resourceHandler) ConvertCompose(ctx context.Context, req *connect.Request[argonv1.ConvertComposeRequest]) (*connect.Response[argonv1.ConvertComposeResponse], error) {
+	return unary(ctx, req, func() (compose.Uploads, error) { return h.api.compose, nil }, compose.Uploads.Convert)
 }
 
 func (h resourceHandler) ListResources(ctx context.Context, req *connect.Request[argonv1.ListResourcesRequest]) (*connect.Response[argonv1.ListResourcesResponse], error) {

@@ -70,7 +70,7 @@ var longTier = []string{
 	// These tests take the console through several failovers and certificate renewals.
 	"TestConsoleIP", "TestConsoleIPFamilies", "TestConsoleCertificate",
 	// These tests drive a browser for several minutes.
-	"TestWebScenario", "TestWebScale",
+	"TestWebScenario", "TestWebScale", "TestWebCompose",
 	// Outages that last for minutes in total.
 	"TestOutages", "TestShareFailover",
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/container/tmpfs"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/workload"
 	"github.com/argon-cluster/argon/internal/host/runopts"
@@ -181,7 +182,7 @@ var listOptions = [...]struct {
 		"tmpfs", "mount a tmpfs, as `PATH[:OPTION,...]`, with the options size=SIZE, mode=OCTAL, uid=N, gid=N, exec and ro",
 		"remove-tmpfs", "unmount the tmpfs at `PATH`",
 		func(c *argonv1.Container) listEditor {
-			return entries[*argonv1.TmpfsMount]{&c.Tmpfs, parseTmpfs, formatTmpfs, (*argonv1.TmpfsMount).GetPath}
+			return entries[*argonv1.TmpfsMount]{&c.Tmpfs, tmpfs.Parse, formatTmpfs, (*argonv1.TmpfsMount).GetPath}
 		},
 	},
 	{

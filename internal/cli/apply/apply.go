@@ -2,12 +2,7 @@ package apply
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -16,10 +11,10 @@ import (
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
-	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/compose"
 )
 
 // NewCommand returns the "argon apply" command.
@@ -30,7 +25,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE|DIR|-",
-		Short: "Create and update resources from YAML files",
+		Short: "Create and update resources from YAML or Compose files",
 		Long: `Creates the resources that YAML files describe, and updates those that differ.
 Applying the same files again changes nothing.
 
@@ -40,11 +35,17 @@ Omitted fields keep their values. All files are checked before any change is
 made, but the server can still refuse a value, such as a size. In a directory,
 the files that end in .yaml or .yml are read.
 
-Nothing is removed without --prune. With it, the volumes, shares, machines and
-apps that match --selector and are not in the files are listed and, after
-confirmation, removed with their data. Deletion protection is respected.`,
+Docker Compose files are converted to apps, networks, volumes and secrets, with
+a warning for each difference from Docker. In a directory that has a file such
+as compose.yaml, only that file and its override file are read.
+
+Nothing is removed without --prune. With it, the resources that match --selector
+and are not in the files are listed and, after confirmation, removed with their
+data. Deletion protection is respected. For a Compose project, --prune without
+--selector removes what the project no longer defines, but keeps its data.`,
 		Example: `  argon apply -f shop.yaml --dry-run    # only print the changes
   argon apply -f shop.yaml
+  argon apply -f compose.yaml
   argon apply -f ./site --prune --selector stack=shop`,
 		Args: command.NoArgs,
 	}
@@ -54,7 +55,11 @@ confirmation, removed with their data. Deletion protection is respected.`,
 	yes.Add(cmd)
 	wait.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		files, plan, err := in.plan(ctx, sess, c)
+		req, err := in.request(ctx, sess)
+		if err != nil {
+			return err
+		}
+		plan, err := printPlan(ctx, sess, c, req)
 		if err != nil {
 			return err
 		}
@@ -67,10 +72,10 @@ confirmation, removed with their data. Deletion protection is respected.`,
 		if err := confirmRemovals(ctx, sess, plan.GetRemovals(), force, yes); err != nil {
 			return err
 		}
-		if err := Execute(ctx, sess, c, files, plan, wait); err != nil {
+		if err := Execute(ctx, sess, c, req.GetFiles(), plan, wait); err != nil {
 			return err
 		}
-		return prune(ctx, sess, c, &argonv1.PruneRequest{Files: files, Selector: in.selector, Force: force}, plan.GetRemovals(), yes)
+		return prune(ctx, sess, c, req, plan.GetRemovals(), force, yes)
 	})
 	return cmd
 }
@@ -99,7 +104,11 @@ and 2 if the comparison failed.`,
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		var plan *argonv1.PlanApplyResponse
 		err := sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) (err error) {
-			_, plan, err = in.plan(ctx, sess, c)
+			req, err := in.request(ctx, sess)
+			if err != nil {
+				return err
+			}
+			plan, err = printPlan(ctx, sess, c, req)
 			return err
 		})(cmd, args)
 		switch {
@@ -116,24 +125,23 @@ and 2 if the comparison failed.`,
 
 // input holds the flags that `argon apply` and `argon diff` share.
 type input struct {
-	paths    []string
+	source
+	cmd      *cobra.Command
 	prune    bool
 	selector map[string]string
 	pull     argonv1.PullPolicy
 }
 
 func (in *input) addFlags(cmd *cobra.Command) {
-	cmd.Flags().StringArrayVarP(&in.paths, "file", "f", nil, "read documents from `FILE|DIR`, or - for standard input (repeatable)")
-	cmd.Flags().BoolVar(&in.prune, "prune", false, "remove resources that match --selector and are not in the files")
+	in.source.addFlags(cmd)
+	cmd.Flags().BoolVar(&in.prune, "prune", false, "remove resources that match --selector, or belong to the Compose project, and are not in the files")
 	cmd.Flags().StringToStringVarP(&in.selector, "selector", "l", nil, "prune only resources with the label `KEY=VALUE` (repeatable)")
 	imagecmd.AddPullFlag(cmd, &in.pull)
-	completion.Files(cmd, "file")
+	in.cmd = cmd
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case len(in.paths) == 0:
 			return command.Usagef(cmd, "specify the files with -f FILE")
-		case in.prune && len(in.selector) == 0:
-			return command.Usagef(cmd, "--prune requires --selector KEY=VALUE")
 		case !in.prune && len(in.selector) > 0:
 			return command.Usagef(cmd, "--selector requires --prune")
 		}
@@ -141,16 +149,35 @@ func (in *input) addFlags(cmd *cobra.Command) {
 	}
 }
 
-// plan reads the manifest files, asks the server which changes they would cause, and prints those
-// changes.
-func (in *input) plan(ctx context.Context, sess *session.Session, c *client.Client) ([]*argonv1.ManifestFile, *argonv1.PlanApplyResponse, error) {
-	files, err := readFiles(sess, in.paths)
+// request reads the files, and converts any Compose project among them.
+func (in *input) request(ctx context.Context, sess *session.Session) (*argonv1.PlanApplyRequest, error) {
+	files, project, err := in.read(sess)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	plan, err := planWithArchives(ctx, c, &argonv1.PlanApplyRequest{Pull: in.pull, Files: files, PruneSelector: in.selector})
+	req := &argonv1.PlanApplyRequest{Pull: in.pull, Files: files, PruneSelector: in.selector}
+	if project != nil {
+		converted, err := compose.Convert(ctx, *project)
+		if err != nil {
+			return nil, err
+		}
+		sess.Warn(converted.GetWarnings())
+		req.Files = append(req.Files, converted.GetManifest())
+		if in.prune && len(in.selector) == 0 {
+			req.PruneSelector, req.KeepData = converted.GetSelector(), true
+		}
+	}
+	if in.prune && len(req.GetPruneSelector()) == 0 {
+		return nil, command.Usagef(in.cmd, "--prune requires --selector KEY=VALUE")
+	}
+	return req, nil
+}
+
+// printPlan asks the server which changes a request would cause, and prints those changes.
+func printPlan(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.PlanApplyRequest) (*argonv1.PlanApplyResponse, error) {
+	plan, err := planWithArchives(ctx, c, req)
 	if err != nil {
-		return nil, nil, confirm.ExplainProtection(err)
+		return nil, confirm.ExplainProtection(err)
 	}
 	sess.Warn(plan.GetWarnings())
 	for _, s := range plan.GetSteps() {
@@ -163,64 +190,8 @@ func (in *input) plan(ctx context.Context, sess *session.Session, c *client.Clie
 		}
 		fmt.Fprintf(sess.Out, "%s: remove%s\n", title(r.GetResource()), volumes)
 	}
-	return files, plan, nil
+	return plan, nil
 }
 
 // title returns the kind and name of a resource, such as "machine web".
 func title(r *argonv1.ResourceRef) string { return r.GetKind() + " " + r.GetName() }
-
-// readFiles reads the named files and directories. The error lists every unreadable file.
-func readFiles(sess *session.Session, paths []string) (files []*argonv1.ManifestFile, err error) {
-	names, err := filesIn(paths)
-	if err != nil {
-		return nil, err
-	}
-	if len(names) == 0 {
-		return nil, fmt.Errorf("no YAML files in %s", strings.Join(paths, ", "))
-	}
-	var problems []string
-	for _, name := range names {
-		var data []byte
-		var failed error
-		if name == "-" {
-			name = "standard input"
-			data, failed = io.ReadAll(sess.In)
-		} else {
-			data, failed = os.ReadFile(name)
-		}
-		if failed != nil {
-			problems = append(problems, fmt.Sprintf("read %s: %v", name, failed))
-		}
-		files = append(files, &argonv1.ManifestFile{Name: name, Content: data})
-	}
-	if len(problems) > 0 {
-		return nil, errors.New(strings.Join(problems, "; "))
-	}
-	return files, nil
-}
-
-// filesIn expands paths to files, replacing each directory with its YAML files.
-func filesIn(paths []string) (files []string, err error) {
-	for _, path := range paths {
-		about, err := os.Stat(path)
-		switch {
-		case path == "-":
-			files = append(files, path)
-		case err != nil:
-			return nil, err
-		case !about.IsDir():
-			files = append(files, path)
-		default:
-			entries, err := os.ReadDir(path) // sorted by name
-			if err != nil {
-				return nil, err
-			}
-			for _, e := range entries {
-				if !e.IsDir() && slices.Contains([]string{".yaml", ".yml"}, filepath.Ext(e.Name())) {
-					files = append(files, filepath.Join(path, e.Name()))
-				}
-			}
-		}
-	}
-	return files, nil
-}

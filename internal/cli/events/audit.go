@@ -3,7 +3,6 @@ package events
 import (
 	"cmp"
 	"context"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -52,8 +51,7 @@ var auditColumns = []output.Column[*argonv1.Event]{
 	output.Text("details", auditDetails),
 }
 
-// auditDetails returns the reason of a failure, or else the change that the message describes.
+// auditDetails returns the reason of a failure, or else the content of the change.
 func auditDetails(e *argonv1.Event) string {
-	message := e.GetMessage()
-	return cmp.Or(e.GetAudit().GetErrorReason(), message[:max(0, strings.LastIndex(message, ", requested by "))])
+	return cmp.Or(e.GetAudit().GetErrorReason(), e.GetAudit().GetDetails())
 }

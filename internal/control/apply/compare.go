@@ -68,6 +68,10 @@ func compare(present map[string]any, want, have protoreflect.Message, in fieldPa
 		}
 		at, w, h := in.join(f.JSONName(), string(f.Name())), want.Get(f), have.Get(f)
 		switch {
+		case inside == unsetMessage{}:
+			if have.Has(f) && !emptyMeansAbsent(h.Message()) {
+				differs(Change{at.field, at.mask, at.path, show(f, h, true), show(f, w, false)})
+			}
 		case f.IsList() && f.Message() != nil && w.List().Len() == h.List().Len():
 			at.inList = true
 			for i := range w.List().Len() {
@@ -173,7 +177,7 @@ func merge(present map[string]any, want, have protoreflect.Message) {
 		switch {
 		case f.IsList() && f.Message() != nil && listKeys(f.Message()) != nil:
 			mergeList(inside.([]any), want.Get(f).List(), have.Mutable(f).List())
-		case isMessage(f):
+		case isMessage(f) && inside != unsetMessage{}:
 			one, _ := inside.(map[string]any)
 			merge(one, want.Get(f).Message(), have.Mutable(f).Message())
 		case want.Has(f):

@@ -44,7 +44,8 @@ type Document struct {
 	// Request is the resource's create request.
 	Request proto.Message
 	// present holds the fields that the document sets, by schema name, including nested fields.
-	present map[string]any
+	present    map[string]any
+	directives Directives
 }
 
 // Sizes parses a human-readable size into bytes.
@@ -108,6 +109,9 @@ func readOne(text []byte, sizes Sizes) (*Document, error) {
 	if d.Name, _ = fields["name"].(string); d.Name == "" {
 		return nil, fmt.Errorf("%s: name is required", kind)
 	}
+	if d.directives, err = takeDirectives(kind, fields); err != nil {
+		return nil, fmt.Errorf("%s: %w", d, err)
+	}
 	t := translator{sizes}
 	if d.present, err = t.message(fields, d.Request.ProtoReflect().Descriptor(), ""); err != nil {
 		return nil, fmt.Errorf("%s: %w", d, err)
@@ -119,6 +123,9 @@ func readOne(text []byte, sizes Sizes) (*Document, error) {
 	if err := protojson.Unmarshal(data, d.Request); err != nil {
 		_, message, _ := strings.Cut(err.Error(), "): ") // drop the position, which refers to the generated JSON
 		return nil, fmt.Errorf("%s: %s", d, message)
+	}
+	if d.directives.Replace {
+		d.present["spec"] = allFields(d.Request.(*argonv1.CreateAppRequest).GetSpec().ProtoReflect())
 	}
 	omitClusterFields(kind, d.present, d.Request.ProtoReflect(), "")
 	return d, nil

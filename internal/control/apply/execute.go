@@ -6,11 +6,12 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"google.golang.org/protobuf/proto"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // This file executes one step of an apply plan, by calling the API operations that create or update
@@ -22,13 +23,16 @@ func writeNetwork(ctx context.Context, c Service, s Step, _ *argonv1.ApplyRespon
 		_, err = mutate(ctx, c, c.Networks.CreateNetwork, as)
 		return err
 	}
-	_, err = mutate(ctx, c, c.Networks.SetNetwork, &argonv1.SetNetworkRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision})
+	_, err = mutate(ctx, c, c.Networks.SetNetwork, &argonv1.SetNetworkRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels, UpdateMask: s.mask(), Revision: s.revision})
 	return err
 }
 
 func writeVolume(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) (err error) {
 	as := s.desired.(*argonv1.CreateVolumeRequest)
 	if len(s.changes) == 0 {
+		if as.GetLabels()[ComposeVolumeLabel] != "" { // The document has no size, so that the volume can be resized later.
+			as.SizeBytes = cmp.Or(as.GetSizeBytes(), apps.NewVolumeBytes)
+		}
 		res, err := mutate(ctx, c, c.Volumes.CreateVolume, as)
 		report.Warnings = append(report.Warnings, res.GetWarnings()...)
 		return err

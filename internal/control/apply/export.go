@@ -237,10 +237,10 @@ func encodeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
 
 // onlyOnRequest reports whether a resource is omitted from the list of all kinds in a project. The
 // cluster-wide resources are listed with the default project, which itself is listed once it has
-// settings.
+// settings. Secrets are omitted, because their documents lack the values that would recreate them.
 func (p *State) onlyOnRequest(project string, e listEntry) bool {
 	if req, ok := p.resources[resource(e.kind.name(), e.name)].(*argonv1.CreateProjectRequest); ok && e.name == record.DefaultProject && proto.Size(req.GetSpec()) == 0 {
 		return true
 	}
-	return project != "" && e.kind.clusterWide()
+	return project != "" && e.kind.clusterWide() || e.kind.name() == catalog.KindSecret
 }

@@ -38,7 +38,7 @@ type kind struct {
 	// export adjusts a copy of a resource's create request, so that applying the request would
 	// recreate the resource. The field may be nil.
 	export func(*State, proto.Message)
-	// remove deletes a resource. It is nil for kinds without labels, which are never pruned.
+	// remove deletes a resource. It is nil for kinds that only their own command removes.
 	remove func(context.Context, Service, *argonv1.PruneRequest) error
 }
 
@@ -58,7 +58,6 @@ const kindShare = "share"
 // referencedKinds are the kinds that documents can refer to but not define.
 var referencedKinds = []kind{
 	{record: catalog.KindImage, read: (*State).readImages},
-	{record: catalog.KindSecret, read: (*State).readSecrets},
 	{record: catalog.KindServer, read: (*State).readServers},
 }
 
@@ -67,10 +66,11 @@ var kinds = []kind{
 	{
 		record:     catalog.KindNetwork,
 		request:    &argonv1.CreateNetworkRequest{},
-		changeable: []string{"spec.bridged.range", "spec.bridged.gateway", "spec.bridged.bgp_peer", "spec.overlay.mtu"},
+		changeable: []string{"labels", "spec.bridged.range", "spec.bridged.gateway", "spec.bridged.bgp_peer", "spec.overlay.mtu"},
 		defaulted:  []string{"spec.overlay.subnets"},
 		read:       (*State).readNetworks,
 		write:      writeNetwork,
+		remove:     removeNetwork,
 	},
 	{
 		record:     catalog.KindProject,
@@ -116,6 +116,14 @@ var kinds = []kind{
 		defaulted:  []string{"spec.type", "spec.replicas", "spec.external.fsid"},
 		read:       (*State).readStores,
 		write:      writeStore,
+	},
+	{
+		record:     catalog.KindSecret,
+		request:    &argonv1.SetSecretRequest{},
+		changeable: []string{"value", "labels"},
+		read:       (*State).readSecrets,
+		write:      writeSecret,
+		remove:     removeSecret,
 	},
 	{
 		record:     catalog.KindVolume,
@@ -181,6 +189,7 @@ var kinds = []kind{
 		defaulted:  []string{"spec.priority"},
 		read:       (*State).readFirewallRules,
 		write:      writeFirewallRule,
+		remove:     removeFirewallRule,
 	},
 	{
 		record:     catalog.KindFloatingIP,
@@ -188,6 +197,7 @@ var kinds = []kind{
 		changeable: []string{"spec.to"},
 		read:       (*State).readFloatingIPs,
 		write:      writeFloatingIP,
+		remove:     removeFloatingIP,
 	},
 	{
 		record:     catalog.KindNotifier,
@@ -195,6 +205,7 @@ var kinds = []kind{
 		changeable: []string{"spec", "secret"},
 		read:       (*State).readNotifiers,
 		write:      writeNotifier,
+		remove:     removeNotifier,
 	},
 }
 

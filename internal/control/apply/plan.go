@@ -58,6 +58,12 @@ func (p *State) Plan(desired []*Document) ([]Step, error) { return p.plan(desire
 // refer to any document in "desired", which is the full list.
 func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 	for _, d := range selected {
+		if failed := p.checkDocument(d); failed != nil {
+			err = errors.Join(err, fmt.Errorf("%s: %s: %w", d.Where, d, failed))
+		}
+		if d.directives.External {
+			continue
+		}
 		err = errors.Join(err, p.checkReferences(d, desired))
 		Rename(d.Request, p.nameOf)
 		have := p.resources[d.Resource]

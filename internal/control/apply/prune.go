@@ -15,21 +15,31 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/shares"
 )
 
+// removalScope selects the resources that a request removes.
+type removalScope struct {
+	selector map[string]string
+	// delete removes the resources that the documents define. Without it, they are kept.
+	delete bool
+	// keepData keeps volumes and shares, including the disks of removed machines.
+	keepData bool
+}
+
 // Prune removes one resource. It first checks that the resource still matches the label selector
 // and is still unused, because the cluster may have changed since the removal was planned.
 func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1.PruneResponse, error) {
-	if len(req.GetSelector()) == 0 {
+	scope := removalScope{selector: req.GetSelector(), delete: req.GetDelete(), keepData: req.GetKeepData()}
+	if len(scope.selector) == 0 && !scope.delete {
 		return nil, ops.Invalidf("pruning requires a label selector")
 	}
-	desired, now, err := c.load(ctx, req.GetFiles(), true)
+	desired, now, err := c.load(ctx, req.GetFiles(), scope)
 	if err != nil {
 		return nil, err
 	}
-	p, target := newPruner(now, desired, req.GetSelector()), resource(req.GetKind(), req.GetName())
+	p, target := newPruner(now, desired, scope), resource(req.GetKind(), req.GetName())
 	if !p.matches(target) || p.reasonToKeep(target) != "" {
 		return nil, ops.Errorf(ops.ReasonConflict, "cannot prune %s: it does not match the selector, is defined in the applied files, or is in use", target)
 	}
-	removal := now.removal(target)
+	removal := p.removal(target)
 	if err := p.check(removal); err != nil {
 		return nil, err
 	}
@@ -42,25 +52,25 @@ func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1
 	return &argonv1.PruneResponse{}, nil
 }
 
-// planPrune returns the resources to remove for a label selector. A resource is listed before those
-// that it depends on. planPrune also returns a warning for each resource that matches the selector
-// but is kept. An empty selector removes nothing.
-func (p *State) planPrune(desired []*Document, selector map[string]string) (removals []*argonv1.PruneStep, warnings []string, err error) {
-	if len(selector) == 0 {
+// planPrune returns the resources to remove within a scope. A resource is listed before those
+// that it depends on. planPrune also returns a warning for each resource that is in the scope
+// but is kept.
+func (p *State) planPrune(desired []*Document, scope removalScope) (removals []*argonv1.PruneStep, warnings []string, err error) {
+	if len(scope.selector) == 0 && !scope.delete {
 		return nil, nil, nil
 	}
-	pruner := newPruner(p, desired, selector)
+	pruner := newPruner(p, desired, scope)
 	for _, k := range slices.Backward(kinds) {
-		for _, name := range p.namesOf(k.name()) {
+		for _, name := range p.dependentsFirst(k.name()) {
 			key := resource(k.name(), name)
 			if !pruner.matches(key) {
 				continue
 			}
 			if reason := pruner.reasonToKeep(key); reason != "" {
-				warnings = append(warnings, fmt.Sprintf("%s is not pruned, because %s", key, reason))
+				warnings = append(warnings, fmt.Sprintf("%s is kept, because %s", key, reason))
 				continue
 			}
-			r := p.removal(key)
+			r := pruner.removal(key)
 			if err := pruner.check(r); err != nil {
 				return nil, nil, err
 			}
@@ -70,43 +80,74 @@ func (p *State) planPrune(desired []*Document, selector map[string]string) (remo
 	return removals, warnings, nil
 }
 
+// dependentsFirst returns the names of the resources of a kind. An app precedes the apps that it
+// depends on, so that it can still reach them while it shuts down.
+func (p *State) dependentsFirst(kind string) (names []string) {
+	seen := map[string]bool{}
+	var visit func(name string)
+	visit = func(name string) {
+		if seen[name] {
+			return
+		}
+		seen[name] = true
+		app, _ := p.resources[resource(kind, name)].(*argonv1.CreateAppRequest)
+		for _, d := range app.GetSpec().GetDependsOn() {
+			visit(d.GetApp())
+		}
+		names = append(names, name)
+	}
+	for _, name := range slices.Backward(p.namesOf(kind)) {
+		visit(name)
+	}
+	slices.Reverse(names)
+	return names
+}
+
 // pruner decides for one resource at a time whether it may be pruned.
 type pruner struct {
-	state    *State
-	selector map[string]string
-	// declared holds the resources that have a document.
-	declared map[ops.Resource]bool
+	removalScope
+	state *State
+	// declared holds the resources that a document keeps, and deleted those that a document removes.
+	declared, deleted map[ops.Resource]bool
 	// users lists everything that can depend on a resource and so prevent its removal. The YAML
 	// documents come first, followed by the existing resources.
 	users []user
 }
 
 // newPruner returns a pruner. It resolves the references in the documents to names.
-func newPruner(state *State, desired []*Document, selector map[string]string) pruner {
-	p := pruner{state: state, selector: selector, declared: map[ops.Resource]bool{}}
+func newPruner(state *State, desired []*Document, scope removalScope) pruner {
+	p := pruner{state: state, removalScope: scope, declared: map[ops.Resource]bool{}, deleted: map[ops.Resource]bool{}}
+	replaced := map[ops.Resource]bool{} // Such a resource will use only what its document lists.
 	for _, d := range desired {
+		irreplaceable := d.Kind == catalog.KindSecret && d.present["value"] == nil
+		if scope.delete && !d.directives.External && !(irreplaceable && scope.keepData) {
+			p.deleted[d.Resource] = true
+			continue
+		}
 		Rename(d.Request, state.nameOf)
-		p.declared[d.Resource] = true
+		p.declared[d.Resource], replaced[d.Resource] = true, d.directives.Replace
 		p.users = append(p.users, newUser(d.Resource, d.Request))
 	}
 	for _, k := range kinds {
 		for _, name := range state.namesOf(k.name()) {
 			key := resource(k.name(), name)
-			p.users = append(p.users, newUser(key, state.resources[key]))
+			if !replaced[key] {
+				p.users = append(p.users, newUser(key, state.resources[key]))
+			}
 		}
 	}
 	return p
 }
 
 // matches reports whether a resource is a candidate for pruning. The resource must exist, must have
-// the selector's labels, and must not be defined by any document. A volume that belongs to a
+// the selector's labels or be deleted by a document, and must not be kept by a document. A volume that belongs to a
 // machine never matches, because it is removed only together with the machine.
 func (p pruner) matches(key ops.Resource) bool {
 	meta := p.state.meta[key]
 	if meta == nil || p.declared[key] || key.Kind == catalog.KindVolume && p.state.ownerOf(key.Name) != "" {
 		return false
 	}
-	return kindNamed(key.Kind).remove != nil && ops.HasLabels(meta.GetLabels(), p.selector)
+	return p.deleted[key] || len(p.selector) > 0 && ops.HasLabels(meta.GetLabels(), p.selector)
 }
 
 // inheritedLabel checks whether a cloned resource matches the selector through a label that it
@@ -124,11 +165,24 @@ func (p pruner) inheritedLabel(key ops.Resource) string {
 // reasonToKeep returns the reason why a resource must not be pruned even though it matches the
 // label selector, or "" if there is none.
 func (p pruner) reasonToKeep(key ops.Resource) string {
-	if label := p.inheritedLabel(key); label != "" {
-		return fmt.Sprintf("it inherited the label %s when it was cloned", label)
+	if reason := p.exemption(key); reason != "" {
+		return reason
 	}
 	if u, ok := p.remainingUser(key, map[ops.Resource]bool{}); ok {
 		return fmt.Sprintf("%s depends on it", u)
+	}
+	return ""
+}
+
+// exemption is like reasonToKeep, but ignores the resource's dependents.
+func (p pruner) exemption(key ops.Resource) string {
+	switch label := p.inheritedLabel(key); {
+	case label != "":
+		return fmt.Sprintf("it inherited the label %s when it was cloned", label)
+	case p.keepData && (key.Kind == catalog.KindVolume || key.Kind == kindShare):
+		return "it holds data"
+	case kindNamed(key.Kind).remove == nil:
+		return fmt.Sprintf("a %s must be removed individually", key.Kind)
 	}
 	return ""
 }
@@ -138,12 +192,12 @@ func (p pruner) reasonToKeep(key ops.Resource) string {
 // the search has already reached, because dependencies can form cycles.
 func (p pruner) remainingUser(key ops.Resource, visited map[ops.Resource]bool) (_ ops.Resource, ok bool) {
 	visited[key] = true
-	removal := p.state.removal(key)
+	removal := p.removal(key)
 	for _, u := range p.users {
 		if visited[u.key] || !u.needs(removal) {
 			continue
 		}
-		if !p.matches(u.key) || p.inheritedLabel(u.key) != "" {
+		if !p.matches(u.key) || p.exemption(u.key) != "" {
 			return u.key, true
 		}
 		if _, ok := p.remainingUser(u.key, visited); ok {
@@ -179,10 +233,10 @@ func (p *State) ownerOf(volume string) string {
 	return p.names[resource(catalog.KindMachine, p.volumes[volume].GetOwnerMachineId())]
 }
 
-func (p *State) removal(key ops.Resource) *argonv1.PruneStep {
-	r := &argonv1.PruneStep{Resource: &argonv1.ResourceRef{Kind: key.Kind, Name: key.Name}, Revision: p.meta[key].GetRevision(), Running: p.running[key]}
-	if m, ok := p.resources[key].(*argonv1.CreateMachineRequest); ok {
-		r.Volumes = slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(v string) bool { return p.ownerOf(v) != key.Name })
+func (p pruner) removal(key ops.Resource) *argonv1.PruneStep {
+	r := &argonv1.PruneStep{Resource: &argonv1.ResourceRef{Kind: key.Kind, Name: key.Name}, Revision: p.state.meta[key].GetRevision(), Running: p.state.running[key]}
+	if m, ok := p.state.resources[key].(*argonv1.CreateMachineRequest); ok && !p.keepData {
+		r.Volumes = slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(v string) bool { return p.state.ownerOf(v) != key.Name })
 	}
 	return r
 }
@@ -248,11 +302,31 @@ func removeShare(ctx context.Context, c Service, r *argonv1.PruneRequest) error 
 }
 
 func removeMachine(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: r.GetName(), Revision: r.GetRevision(), Force: r.GetForce(), AcceptedLosses: r.GetAcceptedLosses()})
+	_, err := mutate(ctx, c, c.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: r.GetName(), KeepVolumes: r.GetKeepData(), Revision: r.GetRevision(), Force: r.GetForce(), AcceptedLosses: r.GetAcceptedLosses()})
 	return err
 }
 
 func removeApp(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
 	_, err := mutate(ctx, c, c.Apps.RemoveApp, &argonv1.RemoveAppRequest{Name: r.GetName(), Revision: r.GetRevision(), Force: r.GetForce(), AcceptedLosses: r.GetAcceptedLosses()})
+	return err
+}
+
+func removeNetwork(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.Networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: r.GetName(), Revision: r.GetRevision()})
+	return err
+}
+
+func removeFirewallRule(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.Firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: r.GetName(), Revision: r.GetRevision()})
+	return err
+}
+
+func removeFloatingIP(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.FloatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: r.GetName(), Revision: r.GetRevision()})
+	return err
+}
+
+func removeNotifier(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.Notifiers.RemoveNotifier, &argonv1.RemoveNotifierRequest{Name: r.GetName(), Revision: r.GetRevision()})
 	return err
 }

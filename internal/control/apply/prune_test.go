@@ -19,15 +19,15 @@ func TestPruneFollowsDependencies(t *testing.T) {
 		}
 		p.add("app", meta, &argonv1.CreateAppRequest{Name: name, Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{MessagingGroup: group}}}})
 	}
-	removals, warnings, err := p.planPrune([]*Document{read(t, "{kind: app, name: web, spec: {template: {container: {messagingGroup: c}}}}")}, shop)
+	removals, warnings, err := p.planPrune([]*Document{read(t, "{kind: app, name: web, spec: {template: {container: {messagingGroup: c}}}}")}, removalScope{selector: shop})
 	if err != nil || len(removals) != 2 || removals[0].GetResource().GetName() != "a" || removals[1].GetResource().GetName() != "b" {
 		t.Errorf("got removals %v and error %v, want apps a and b", removals, err)
 	}
 	want := []string{
-		"app c is not pruned, because app web depends on it",
-		"app d is not pruned, because app c depends on it",
-		"app e is not pruned, because it inherited the label stack when it was cloned",
-		"app f is not pruned, because app e depends on it",
+		"app c is kept, because app web depends on it",
+		"app d is kept, because app c depends on it",
+		"app e is kept, because it inherited the label stack when it was cloned",
+		"app f is kept, because app e depends on it",
 	}
 	if !slices.Equal(warnings, want) {
 		t.Errorf("got warnings %q, want %q", warnings, want)

@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/notifierops"
+	"github.com/argon-cluster/argon/internal/control/ops/secretops"
 	"github.com/argon-cluster/argon/internal/control/ops/shareops"
 	"github.com/argon-cluster/argon/internal/control/ops/storeops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
@@ -42,6 +43,7 @@ type Service struct {
 	Apps        appops.Apps
 	Shares      shareops.Shares
 	DevicePools deviceops.Pools
+	Secrets     secretops.Secrets
 	Notifiers   notifierops.Notifiers
 	Stores      storeops.Stores
 	Firewall    networkops.Firewall
@@ -62,6 +64,7 @@ func NewService(p *ops.Parts, freezer *volumeops.Freezer, call CallFunc) Service
 		Apps:        appops.Apps{Parts: p},
 		Shares:      shareops.Shares{Parts: p},
 		DevicePools: deviceops.Pools{Parts: p},
+		Secrets:     secretops.Secrets{Parts: p},
 		Notifiers:   notifierops.Notifiers{Parts: p},
 		Stores:      storeops.Stores{Parts: p},
 		Firewall:    networkops.Firewall{Parts: p},
@@ -119,20 +122,28 @@ func invalid(err error) error {
 }
 
 // load parses files and reads the current state.
-func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile, pruning bool) ([]*Document, *State, error) {
-	desired, err := Parse(files, pruning)
-	if err != nil {
-		return nil, nil, invalid(err)
+func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile, scope removalScope) (desired []*Document, now *State, err error) {
+	if bySelector := len(scope.selector) > 0; len(files) > 0 || !scope.delete || !bySelector {
+		if desired, err = Parse(files, bySelector); err != nil {
+			return nil, nil, invalid(err)
+		}
 	}
-	now, err := ReadState(ctx, c)
-	return desired, now, err
+	if now, err = ReadState(ctx, c); err != nil {
+		return nil, nil, err
+	}
+	return desired, now, now.readSecretValues(ctx, c, desired)
 }
 
 // PlanApply returns the steps and removals that would make the cluster match the files.
 func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (*argonv1.PlanApplyResponse, error) {
-	desired, now, err := c.load(ctx, req.GetFiles(), len(req.GetPruneSelector()) > 0)
+	scope := removalScope{selector: req.GetPruneSelector(), delete: req.GetDelete(), keepData: req.GetKeepData()}
+	desired, now, err := c.load(ctx, req.GetFiles(), scope)
 	if err != nil {
 		return nil, err
+	}
+	if scope.delete {
+		removals, kept, err := now.planPrune(desired, scope)
+		return &argonv1.PlanApplyResponse{Removals: removals, Warnings: kept}, err
 	}
 	stale, err := c.resolveImages(ctx, desired, req.GetPull())
 	if err != nil {
@@ -142,6 +153,9 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 	if err != nil {
 		return nil, invalid(err)
 	}
+	if err := c.dryRun(ctx, now, steps); err != nil {
+		return nil, err
+	}
 	res := &argonv1.PlanApplyResponse{Warnings: append(stale, now.ignoredFields(desired)...)}
 	for _, d := range desired {
 		res.Resources = append(res.Resources, d.ref())
@@ -149,11 +163,14 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 	for _, s := range steps {
 		res.Steps = append(res.Steps, now.describe(s))
 	}
-	removals, kept, err := now.planPrune(desired, req.GetPruneSelector())
+	removals, kept, err := now.planPrune(desired, scope)
 	if err != nil {
 		return nil, err
 	}
 	res.Removals, res.Warnings = removals, append(res.Warnings, kept...)
+	if len(scope.selector) == 0 {
+		res.Warnings = append(res.Warnings, now.composeOrphans(desired)...)
+	}
 	return res, nil
 }
 
@@ -221,7 +238,7 @@ func (s Step) setImage(name string) {
 
 // Apply runs the approved steps, or all necessary steps if the request lists none.
 func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream ops.Sender[argonv1.ApplyResponse]) error {
-	desired, now, err := c.load(ctx, req.GetFiles(), false)
+	desired, now, err := c.load(ctx, req.GetFiles(), removalScope{})
 	if err != nil {
 		return err
 	}

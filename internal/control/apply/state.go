@@ -115,7 +115,7 @@ func (p *State) readNetworks(ctx context.Context, c Service) error {
 			p.refer(catalog.KindNetwork, n.GetMeta(), n.GetMeta().GetName())
 			continue
 		}
-		p.add(catalog.KindNetwork, n.GetMeta(), &argonv1.CreateNetworkRequest{Name: n.GetMeta().GetName(), Spec: n.GetSpec()})
+		p.add(catalog.KindNetwork, n.GetMeta(), &argonv1.CreateNetworkRequest{Name: n.GetMeta().GetName(), Spec: n.GetSpec(), Labels: n.GetMeta().GetLabels()})
 	}
 	p.names[resource(catalog.KindNetwork, "user")] = "user"
 	return err
@@ -201,17 +201,6 @@ func (p *State) readFloatingIPs(ctx context.Context, c Service) error {
 		}
 	}
 	return err
-}
-
-func (p *State) readSecrets(ctx context.Context, c Service) error {
-	st, err := c.Parts.CurrentState(ctx)
-	if err != nil {
-		return err
-	}
-	for s := range st.Secrets.InProject() {
-		p.refer(catalog.KindSecret, s.GetMeta(), s.GetMeta().GetName())
-	}
-	return nil
 }
 
 func (p *State) readServers(ctx context.Context, c Service) error {

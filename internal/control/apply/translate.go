@@ -146,14 +146,14 @@ func (t translator) number(v any, f protoreflect.FieldDescriptor, path string) (
 
 // boolValue converts a YAML value to a boolean. It also accepts the boolean spellings of YAML 1.1,
 // which the decoder returns as strings.
-func boolValue(v any, path string) (any, error) {
+func boolValue(v any, path string) (bool, error) {
 	switch strings.ToLower(fmt.Sprint(v)) {
 	case "true", "yes", "y", "on":
 		return true, nil
 	case "false", "no", "n", "off":
 		return false, nil
 	}
-	return nil, fmt.Errorf("%s: must be true or false", path)
+	return false, fmt.Errorf("%s: must be true or false", path)
 }
 
 // enumValue looks up an enum value by its full name or by its short form. For example, "allow" is

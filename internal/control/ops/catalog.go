@@ -51,6 +51,28 @@ func QuorumError(ctx context.Context, err error) error {
 		Suggest(Remedy(ActionShow, "cluster", ""), Remedy(ActionRecover, "cluster", ""))
 }
 
+// prepare builds a transaction, and checks that the caller may commit it.
+func (p *Parts) prepare(ctx context.Context, st *catalog.State, plan func(*catalog.State, *catalog.Txn) error) (*catalog.Txn, error) {
+	admin, txn := IsClusterAdmin(ctx, st), p.Store.Txn()
+	if !admin {
+		txn.OnCreate(restrict)
+	}
+	if err := plan(st, txn); err != nil {
+		return nil, err
+	}
+	return txn, admit(st, txn, admin)
+}
+
+// DryRun is like Update, but commits nothing. It returns the state that the transaction would produce.
+func (p *Parts) DryRun(ctx context.Context, st *catalog.State, plan func(*catalog.State, *catalog.Txn) error) (*catalog.State, error) {
+	txn, err := p.prepare(ctx, st, plan)
+	if err != nil {
+		return nil, err
+	}
+	next, _ := txn.Preview(st)
+	return next, nil
+}
+
 // Update calls the "plan" function to build a transaction, and commits it. If any record in the
 // transaction has changed in the meantime, Update calls the function again. Only changes to records
 // in the transaction are detected. The function must therefore also add any record that it depends
@@ -67,15 +89,8 @@ func (p *Parts) Update(ctx context.Context, plan func(st *catalog.State, txn *ca
 		if err != nil {
 			return err
 		}
-		admin := IsClusterAdmin(ctx, st)
-		txn := p.Store.Txn()
-		if !admin {
-			txn.OnCreate(restrict)
-		}
-		if err := plan(st, txn); err != nil {
-			return err
-		}
-		if err := admit(st, txn, admin); err != nil {
+		txn, err := p.prepare(ctx, st, plan)
+		if err != nil {
 			return err
 		}
 		txn.LimitGrowth(st)

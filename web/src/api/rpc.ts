@@ -12,6 +12,7 @@ import { MachineService } from "@/gen/argon/v1/machine_service_pb";
 import { MetricsService } from "@/gen/argon/v1/metrics_service_pb";
 import { NetworkService } from "@/gen/argon/v1/network_service_pb";
 import { NotifierService } from "@/gen/argon/v1/notifier_service_pb";
+import { ResourceService } from "@/gen/argon/v1/resource_service_pb";
 import { SecretService } from "@/gen/argon/v1/secret_service_pb";
 import { ServerService } from "@/gen/argon/v1/server_service_pb";
 import { ShareService } from "@/gen/argon/v1/share_service_pb";
@@ -37,6 +38,7 @@ export const rpc = {
   metrics: MetricsService.method,
   network: NetworkService.method,
   notifier: NotifierService.method,
+  resource: ResourceService.method,
   secret: SecretService.method,
   server: ServerService.method,
   share: ShareService.method,

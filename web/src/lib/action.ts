@@ -21,7 +21,7 @@ export type Choice = string | [string, string];
 
 export interface Field {
   label: string;
-  type?: "number" | "password" | "checkbox" | "list" | "commas" | "document" | "file";
+  type?: "number" | "password" | "checkbox" | "list" | "commas" | "document" | "file" | "directory";
   /** The initial input. A required select defaults to its first option. */
   value?: string | Amount | boolean | string[];
   /** The CLI flag with the same effect, without dashes. */
@@ -42,6 +42,8 @@ export interface Field {
 
 export interface Submission {
   file?: File;
+  /** All files of a chosen directory. */
+  files?: File[];
   /** The losses that the server has listed and the user has confirmed. */
   acceptedLosses: string[];
   /** The names of the fields that the user has changed. */

@@ -6,7 +6,7 @@ interface Props {
   field: Field;
   value: string;
   project: string;
-  set(value: string, file?: File): void;
+  set(value: string, files?: File[]): void;
 }
 
 function Control({ field, value, project, set, id }: Props & { id: string }) {
@@ -34,11 +34,16 @@ function Control({ field, value, project, set, id }: Props & { id: string }) {
         />
       );
     case "file":
+    case "directory":
       return (
         <input
           {...common}
           type="file"
-          onChange={({ currentTarget: { files } }) => set(files?.[0]?.name ?? "", files?.[0])}
+          ref={(input) => void input?.toggleAttribute("webkitdirectory", type === "directory")}
+          onChange={({ currentTarget }) => {
+            const files = Array.from(currentTarget.files ?? []);
+            set(files[0]?.webkitRelativePath.split("/")[0] || (files[0]?.name ?? ""), files);
+          }}
         />
       );
     case "list":

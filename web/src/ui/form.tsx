@@ -33,7 +33,7 @@ interface Outcome {
  */
 export function Form({ action, onClose }: { action: Action; onClose?(): void }) {
   const [input, setInput] = useState<Values>({});
-  const [file, setFile] = useState<File>();
+  const [files, setFiles] = useState<File[]>([]);
   const [{ busy, error, losses, result }, setOutcome] = useState<Outcome>({});
   const element = useRef<HTMLFormElement>(null);
   // The choice is fixed, so that a change of roles cannot redirect an open form to another project.
@@ -50,7 +50,7 @@ export function Form({ action, onClose }: { action: Action; onClose?(): void }) 
     onProgress("Working…");
     try {
       const result =
-        (await action.run(values, { file, changed, acceptedLosses: losses ?? [], onProgress })) ?? undefined;
+        (await action.run(values, { file: files[0], files, changed, acceptedLosses: losses ?? [], onProgress })) ?? undefined;
       actionCount.value++;
       setOutcome({ result });
       if (!result) {
@@ -93,7 +93,7 @@ export function Form({ action, onClose }: { action: Action; onClose?(): void }) 
                 project={values.project}
                 set={(value, chosen) => {
                   setInput((before) => ({ ...before, [name]: value }));
-                  if (chosen) setFile(chosen);
+                  if (chosen) setFiles(chosen);
                 }}
               />
             ))}

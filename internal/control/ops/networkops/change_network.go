@@ -90,7 +90,7 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 		}
 		n.Meta.Name = to
 	}
-	return n, nil
+	return n, ops.SetLabels("network", n.GetMeta(), req.GetLabels(), req.GetRemoveLabels())
 }
 
 // checkChanged rejects a change to a bridged network that would exclude or conflict with addresses

@@ -39,17 +39,8 @@ type Networks struct {
 func (s Networks) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkRequest) (*argonv1.CreateNetworkResponse, error) {
 	var n *argonv1.Network
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
-		admin := ops.IsClusterAdmin(ctx, st)
-		if !admin && req.GetSpec().GetBridged() != nil { // Planning would reveal the devices of the servers.
-			return ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may create a bridged network")
-		}
-		if n, err = planNetwork(st, req); err != nil {
+		if n, err = PlanCreate(ctx, st, req); err != nil {
 			return err
-		}
-		if !admin {
-			if err := checkTenantNetwork(st, req); err != nil {
-				return err
-			}
 		}
 		// Every network creation writes the oldest server's record. Two concurrent creations
 		// therefore conflict and cannot produce overlapping subnets. planMachine uses the same
@@ -64,6 +55,19 @@ func (s Networks) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkR
 		n = now
 	}
 	return &argonv1.CreateNetworkResponse{Network: NetworkView(st, n)}, nil
+}
+
+// PlanCreate validates a request on behalf of the caller, and returns the new network's record.
+func PlanCreate(ctx context.Context, st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1.Network, error) {
+	admin := ops.IsClusterAdmin(ctx, st)
+	if !admin && req.GetSpec().GetBridged() != nil { // Planning would reveal the devices of the servers.
+		return nil, ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may create a bridged network")
+	}
+	n, err := planNetwork(st, req)
+	if err != nil || admin {
+		return n, err
+	}
+	return n, checkTenantNetwork(st, req)
 }
 
 func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1.Network, error) {
@@ -86,6 +90,9 @@ func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1
 		n.Spec, err = planOverlay(st, n.GetMeta(), req.GetSpec().GetOverlay())
 	}
 	if err != nil {
+		return nil, err
+	}
+	if err := ops.SetLabels("network", n.GetMeta(), req.GetLabels(), nil); err != nil {
 		return nil, err
 	}
 	n.Vni, err = freeVNI(st)

@@ -37,8 +37,8 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 	if err := ops.CheckName("secret", name); err != nil {
 		return nil, err
 	}
-	if len(value) > MaxSecret {
-		return nil, ops.Invalidf("%s: invalid size of %d bytes (want at most %s)", ops.Resource{Kind: "secret", Name: name}, len(value), humanize.IBytes(MaxSecret))
+	if len(value) == 0 && !req.GetAllowEmpty() || len(value) > MaxSecret {
+		return nil, ops.Invalidf("%s: invalid size of %d bytes (want 1 byte to %s)", ops.Resource{Kind: "secret", Name: name}, len(value), humanize.IBytes(MaxSecret))
 	}
 	same := false
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -62,6 +62,10 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 			}
 			txn.SealedBy(ctx, st.Cluster.GetSecretKeyId())
 		}
+		if err := ops.SetLabels("secret", next.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
+			return err
+		}
+		same = same && proto.Equal(old, next)
 		if !known {
 			txn.Create(next)
 			return nil

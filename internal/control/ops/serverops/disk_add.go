@@ -150,8 +150,8 @@ func adoptReplicas(ctx context.Context, p *ops.Parts, serverID string, disk *arg
 			return nil, err
 		}
 		if lines = append(lines, line); len(changed) > 0 {
-			name := record.QualifiedName(p.View.State().Volumes.Get(found.GetVolumeId()))
-			p.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", found.GetVolumeId(), name, "replica-adopted", line.GetText())
+			meta := p.View.State().Volumes.Get(found.GetVolumeId()).GetMeta()
+			p.RecordEvent(ops.WithProject(ctx, record.ProjectName(meta.GetProject())), argonv1.Severity_SEVERITY_INFO, "volume", found.GetVolumeId(), meta.GetName(), "replica-adopted", line.GetText())
 		}
 	}
 	return lines, nil

@@ -144,7 +144,7 @@ function AuditLog() {
         col.text("Action", (e) => e.reason),
         col.text("Object", (e) => [e.project, e.subjectName].filter(Boolean).join("/")),
         col.state((e) => enumName(AuditResult, e.audit?.result), "Result"),
-        col.text("Details", (e) => e.audit?.errorReason || /^(.*), requested by /.exec(e.message)?.[1]),
+        col.text("Details", (e) => e.audit?.errorReason || e.audit?.details),
       ]}
     />
   );

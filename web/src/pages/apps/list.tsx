@@ -4,6 +4,7 @@ import { DesiredState } from "@/gen/argon/v1/machine_pb";
 import { action, nameField, removal } from "@/lib/action";
 import { pathOf } from "@/lib/router";
 import { appActions, appMenu, runApp } from "@/pages/apps/actions";
+import { ComposeProjects } from "@/pages/apps/compose";
 import { portNames } from "@/pages/machines/detail";
 import { col } from "@/ui/columns";
 import { Page, Tabs } from "@/ui/layout";
@@ -78,7 +79,7 @@ function Secrets() {
 export function AppsPage() {
   return (
     <Page title="Apps">
-      <Tabs base="/apps" tabs={{ Services: <Apps jobs={false} />, Jobs: <Apps jobs />, Secrets: <Secrets /> }} />
+      <Tabs base="/apps" tabs={{ Services: <Apps jobs={false} />, Jobs: <Apps jobs />, Compose: <ComposeProjects />, Secrets: <Secrets /> }} />
     </Page>
   );
 }

@@ -1,0 +1,83 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+)
+
+// shopProject returns a Compose project whose service "web" has the given keys.
+func shopProject(keys string) string {
+	return `
+name: shop
+x-argon: {memory: 64MiB, volume_size: 320MiB}
+volumes: {data: {}, old: {external: true}}
+configs: {motd: {content: hunter2}}
+services:
+  db: {image: app, volumes: [data:/data]}
+  web: {image: app, ` + keys + "}\n"
+}
+
+const applyStdin = "apply -f - --no-wait"
+
+// A key that is removed from a Compose file must also be removed from the app.
+func TestComposeKeysConverge(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.expect(shopProject(""), applyStdin, 0, "app shop-web: create")
+	plain := a.argon("", "get", "app", "shop-web", "-o", "yaml")
+	for _, keys := range []string{
+		"environment: {A: b}, user: www, command: a b, labels: {a: b}",
+		"healthcheck: {test: a}, cpus: 0.5, mem_limit: 100m, stop_grace_period: 1m",
+		"ports: ['127.0.0.1:8080-8081:80-81'], networks: {default: {aliases: [WWW]}}",
+		"configs: [{source: motd, mode: 0400, uid: '7'}], tmpfs: '/t/:size=1m,mode=700'",
+		"ulimits: {memlock: -1}, sysctls: {net.core.somaxconn: 9}, cap_drop: [all], stop_signal: INT, extra_hosts: ['a=::1']",
+		"depends_on: [db], deploy: {mode: global}",
+		"volumes: [/cache]",
+	} {
+		a.expect(shopProject(keys), applyStdin, 0, "app shop-web: change")
+		a.expect(shopProject(keys), applyStdin, 0, "nothing to change")
+		a.expect(shopProject(""), applyStdin, 0, "app shop-web: change")
+		if got := a.argon("", "get", "app", "shop-web", "-o", "yaml"); got != plain {
+			t.Errorf("after the removal of %s:\n%s\nwant:\n%s", keys, got, plain)
+		}
+	}
+}
+
+func TestComposeMistakesCreateNothing(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.must(a.applyTwice("{kind: app, name: shop-taken, spec: {template: {ports: [{clusterPort: 99, guestPort: 1}], container: {imageId: app}}}}"))
+	before := a.argon("", "get", "all")
+	for text, want := range map[string]string{
+		shopProject("volumes: [old:/old]"):                                      "declared as external, but does not exist",
+		shopProject("") + "  taken: {image: app}":                               "in use outside the Compose project",
+		shopProject("sysctls: {vm.swappiness: 1}"):                              "vm.swappiness",
+		shopProject("mem_limit: 1m"):                                            "invalid instance memory",
+		shopProject("ports: ['99:1']"):                                          "shop-taken",
+		shopProject("ports: ['98:1']") + "  www: {image: app, ports: ['98:1']}": "98",
+	} {
+		a.expect(text, applyStdin, 1, want)
+		if got := a.argon("", "get", "all"); got != before {
+			t.Fatalf("%s\nleft these resources:\n%s", text, got)
+		}
+	}
+}
+
+func TestComposeKeepsData(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	project := shopProject("configs: [motd], depends_on: [db]")
+	a.expect(project, applyStdin, 0, "secret shop-motd-config: create")
+	a.expect(strings.Replace(project, "hunter2", "other", 1), "diff -f -", 1, "value (redacted) → (redacted)")
+	a.expect(shopProject("volumes: [data:/data]"), applyStdin, 1, "the data is in volume shop-data")
+
+	const smaller = "{name: shop, services: {web: {image: app}}}"
+	a.expect(smaller, "diff -f -", 1, "app shop-db is no longer part of the Compose project")
+	a.expect(smaller, "diff -f - --prune", 1, "app shop-db: remove\nsecret shop-motd-config: remove\n")
+	a.expect(project, "delete -f - --dry-run", 0, "app shop-web: remove\napp shop-db: remove\nsecret shop-motd-config: remove\nnetwork shop-default: remove\n")
+	a.expect(project, "delete -f - --volumes", 1, "not confirmed")
+	a.expect(project, "delete -f - --name other", 0, "nothing to remove")
+	a.expect("{kind: secret, name: key}", "delete -f -", 0, "nothing to remove")
+	a.expect("{kind: volume, name: data}", "delete -f -", 0, "volume data is kept, because it holds data")
+	a.expect("{kind: volume, name: data, external: true}", "delete -f - --volumes --yes", 0, "nothing to remove")
+}

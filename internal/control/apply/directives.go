@@ -1,0 +1,94 @@
+package apply
+
+import (
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.yaml.in/yaml/v2"
+	"google.golang.org/protobuf/proto"
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// Directives are the keys of a document that control how it is applied. They are not part of the
+// create request.
+type Directives struct {
+	// Replace resets the fields of an app's spec that the document omits.
+	Replace bool
+	// External requires the resource to exist. It is never created, changed or removed.
+	External bool
+}
+
+const (
+	keyReplace  = "replace"
+	keyExternal = "external"
+)
+
+// takeDirectives removes the directives from a document's fields and returns them.
+func takeDirectives(kind string, fields map[string]any) (d Directives, err error) {
+	for key, flag := range map[string]*bool{keyReplace: &d.Replace, keyExternal: &d.External} {
+		if value, ok := fields[key]; ok {
+			if *flag, err = boolValue(value, key); err != nil {
+				return d, err
+			}
+			delete(fields, key)
+		}
+	}
+	switch {
+	case d.Replace && kind != catalog.KindApp:
+		return d, errors.New("replace applies only to apps")
+	case d.External && (d.Replace || len(fields) > 1):
+		return d, errors.New("an external resource has only a kind and a name")
+	}
+	return d, nil
+}
+
+// unsetMessage marks a message field in Document.present that the resource must not have.
+type unsetMessage struct{}
+
+// allFields returns the value of Document.present for a document that specifies every field of m.
+func allFields(m protoreflect.Message) map[string]any {
+	present, fields := map[string]any{}, m.Descriptor().Fields()
+	for i := range fields.Len() {
+		var inside any
+		switch f := fields.Get(i); {
+		case isMessage(f) && !m.Has(f):
+			inside = unsetMessage{}
+		case isMessage(f):
+			inside = allFields(m.Get(f).Message())
+		case f.IsList() && f.Message() != nil:
+			elements := make([]any, m.Get(f).List().Len())
+			for j := range elements {
+				elements[j] = allFields(m.Get(f).List().Get(j).Message())
+			}
+			inside = elements
+		}
+		present[string(fields.Get(i).Name())] = inside
+	}
+	return present
+}
+
+// Encode returns the document for a create request, starting with a separator. Unlike an export,
+// the document of a secret includes its value.
+func Encode(request proto.Message, d Directives) ([]byte, error) {
+	i := slices.IndexFunc(kinds, func(k kind) bool { return proto.MessageName(k.request) == proto.MessageName(request) })
+	if i < 0 {
+		return nil, fmt.Errorf("encode %s: not a document kind", proto.MessageName(request))
+	}
+	fields := append(yaml.MapSlice{{Key: "kind", Value: kinds[i].name()}}, encodeMessage(request.ProtoReflect())...)
+	if d.Replace {
+		fields = append(fields, yaml.MapItem{Key: keyReplace, Value: true})
+	}
+	if d.External {
+		fields = append(fields, yaml.MapItem{Key: keyExternal, Value: true})
+	}
+	text, err := yaml.Marshal(fields)
+	if s, ok := request.(*argonv1.SetSecretRequest); ok && !d.External {
+		text = fmt.Appendf(text, "value: !!binary %q\n", base64.StdEncoding.EncodeToString(s.GetValue()))
+	}
+	return append([]byte("---\n"), text...), err
+}

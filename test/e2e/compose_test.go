@@ -1,0 +1,89 @@
+package e2e_test
+
+import (
+	"archive/tar"
+	"bytes"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/google/go-containerregistry/pkg/name"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
+	"github.com/google/go-containerregistry/pkg/v1/static"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+	"github.com/google/go-containerregistry/pkg/v1/types"
+
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// composeProject imports the image of the test project, and returns a copy of its directory.
+func composeProject(t *testing.T, c *harness.Cluster) string {
+	path, err := exec.LookPath("busybox")
+	must(t, err)
+	busybox, err := os.ReadFile(path)
+	must(t, err)
+	var layer bytes.Buffer
+	w := tar.NewWriter(&layer)
+	must(t, w.WriteHeader(&tar.Header{Name: "bin/sh", Mode: 0o755, Size: int64(len(busybox))}))
+	_, err = w.Write(busybox)
+	must(t, errors.Join(err, w.Close()))
+	image, err := mutate.AppendLayers(empty.Image, static.NewLayer(layer.Bytes(), types.DockerUncompressedLayer))
+	must(t, err)
+	dir := t.TempDir()
+	must(t, tarball.WriteToFile(filepath.Join(dir, "image.tar"), name.MustParseReference("busybox:test"), image))
+	c.Argon(c.S(1), "image", "import", "busybox", filepath.Join(dir, "image.tar"), "--format", "app")
+	must(t, os.CopyFS(dir, os.DirFS("testdata/compose")))
+	return filepath.Join(dir, "shop")
+}
+
+// TestCompose takes a Compose project through its first start, an update, a removal that keeps the
+// data, and the loss of a server.
+func TestCompose(t *testing.T) {
+	t.Parallel()
+	c := clusters.Get(t, harness.Namespaces)
+	s, dir := c.S(1), composeProject(t, c)
+	page := func(prefix string) (text string) {
+		t.Helper()
+		c.Eventually("the page starts with "+prefix, func() bool {
+			text = c.Get("http://" + s.Address + ":8080/")
+			return strings.HasPrefix(text, prefix)
+		})
+		return text
+	}
+	c.Argon(s, "apply", "-f", dir)
+	id := strings.Fields(page("hello sesame "))[2]
+	if logs := c.Argon(s, "app", "logs", "shop-web"); strings.Contains(logs, "too early") {
+		t.Errorf("the web service did not wait for the database:\n%s", logs)
+	}
+	c.Argon(s, "diff", "-f", dir)
+
+	must(t, os.WriteFile(filepath.Join(dir, "password.txt"), []byte("swordfish"), 0o600))
+	must(t, os.WriteFile(filepath.Join(dir, "web.env"), []byte("GREETING=welcome"), 0o600))
+	c.Argon(s, "apply", "-f", dir)
+	page("welcome swordfish " + id)
+
+	c.Argon(s, "delete", "-f", dir)
+	c.ArgonFails(s, "app", "show", "shop-db")
+	c.Argon(s, "apply", "-f", dir)
+	page("welcome swordfish " + id)
+
+	c.Healthy(s, "shop-db-data")
+	db, err := c.AppView(s, "shop-db")
+	must(t, err)
+	victim := c.ByName(db.GetInstances()[0].GetServerName())
+	s = c.Other(victim.Name)
+	must(t, victim.Kill(t.Context()))
+	page("welcome swordfish " + id)
+}
+
+// TestWebCompose loads and removes a Compose project in a browser.
+func TestWebCompose(t *testing.T) {
+	harness.NeedRoot(t)
+	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
+	runPlaywright(c, "compose", "ARGON_TEST_COMPOSE="+composeProject(t, c))
+}

@@ -1,0 +1,171 @@
+import { call, stream } from "@/api/client";
+import { rpc } from "@/api/rpc";
+import { live } from "@/api/store";
+import { type ApplyStep, type ManifestFile } from "@/gen/argon/v1/resource_service_pb";
+import { type Action, type Values } from "@/lib/action";
+import { lines } from "@/lib/parse";
+import { col } from "@/ui/columns";
+import { Bullets } from "@/ui/display";
+import { Form } from "@/ui/form";
+import { List } from "@/ui/table";
+
+const projectLabel = "compose.project";
+
+/** The upload must fit in one request. */
+const maxUploadBytes = 3 << 20;
+
+/** Returns the files of the chosen directory, or else the pasted Compose file. */
+async function readProject({ directory, text }: Values, chosen: File[]) {
+  if (!directory) return [{ name: "compose.yaml", content: new TextEncoder().encode(text) }];
+  const files = chosen.filter((file) => !file.webkitRelativePath.includes("/.git/"));
+  if (files.reduce((sum, file) => sum + file.size, 0) > maxUploadBytes)
+    throw new Error("The directory is larger than 3 MiB. Use argon apply, which uploads only the files in use.");
+  return Promise.all(
+    files.map(async (file) => ({
+      name: file.webkitRelativePath.slice(directory.length + 1),
+      content: new Uint8Array(await file.arrayBuffer()),
+    })),
+  );
+}
+
+function Report({ title, warnings }: { title: string; warnings: string[] }) {
+  return (
+    <>
+      <p>{title}</p>
+      {warnings.length > 0 && (
+        <div class="notice warn">
+          <Bullets items={warnings} />
+        </div>
+      )}
+    </>
+  );
+}
+
+function applyCommand(v: Values): string[] {
+  const profiles = lines(v.profiles).flatMap((profile) => ["--profile", profile]);
+  const variables = v.variables ? ["--env-file", "FILE"] : [];
+  return ["apply", "-f", v.directory || "compose.yaml", ...(v.name ? ["--name", v.name] : []), ...profiles, ...variables];
+}
+
+/** Runs the steps of a plan that the user has seen. */
+const applyPlan = (v: Values, files: ManifestFile[], steps: ApplyStep[]): Action => ({
+  label: "Apply",
+  method: rpc.resource.apply,
+  project: v.project,
+  description: <Bullets items={steps.map((step) => step.summary)} />,
+  command: () => applyCommand(v),
+  async run({ project }, { onProgress }) {
+    const warnings = [];
+    for await (const progress of stream(rpc.resource.apply, { files, steps }, { project })) {
+      onProgress(`${progress.resource?.kind} ${progress.resource?.name}`);
+      warnings.push(...progress.warnings);
+    }
+    return <Report title="The changes are applied. The apps start in the background." warnings={warnings} />;
+  },
+});
+
+const loadProject: Action = {
+  label: "Load Compose project",
+  method: rpc.resource.convertCompose,
+  description: "Creates or updates a project. You review the changes before they are applied.",
+  fields: {
+    directory: {
+      label: "Directory",
+      type: "directory",
+      hint: "A directory with compose.yaml and the files that it refers to.",
+    },
+    text: {
+      label: "Compose file",
+      type: "document",
+      required: true,
+      hint: "Paste a file instead of choosing a directory.",
+      when: (v) => !v.directory,
+    },
+    name: { label: "Name", hint: "Defaults to the name in the file, or else the directory's name." },
+    variables: { label: "Variables", type: "list", hint: "One NAME=VALUE on each line." },
+    profiles: { label: "Profiles", type: "list" },
+  },
+  command: (v) => [...applyCommand(v), "--dry-run"],
+  async run(v, { files: chosen = [] }) {
+    const { name, directory, project } = v;
+    const converted = await call(
+      rpc.resource.convertCompose,
+      { name, directory, files: await readProject(v, chosen), environment: lines(v.variables), profiles: lines(v.profiles) },
+      { project },
+    );
+    const files = [converted.manifest!];
+    const { steps, warnings } = await call(rpc.resource.planApply, { files }, { project });
+    return (
+      <>
+        <Report title={steps.length ? "Review the changes." : "Nothing to change."} warnings={[...converted.warnings, ...warnings]} />
+        {steps.length > 0 && <Form action={applyPlan(v, files, steps)} />}
+      </>
+    );
+  },
+};
+
+interface ComposeProject {
+  id: string;
+  name: string;
+  project: string;
+  apps: string[];
+  storage: string[];
+}
+
+const removeProject = ({ name, project, storage }: ComposeProject): Action => ({
+  label: "Remove",
+  title: `Remove Compose project ${name}`,
+  method: rpc.resource.prune,
+  project,
+  danger: "The project's apps stop and are removed, together with its networks and secrets.",
+  fields: {
+    volumes: {
+      label: "Also destroy the data",
+      type: "checkbox",
+      flag: "volumes",
+      hint: storage.join(", "),
+      when: () => storage.length,
+    },
+  },
+  command: () => ["delete", "--selector", `${projectLabel}=${name}`],
+  async run({ volumes }, { acceptedLosses, onProgress }) {
+    const selector = { [projectLabel]: name };
+    const scope = { delete: true, keepData: !volumes };
+    const { removals, warnings } = await call(rpc.resource.planApply, { ...scope, pruneSelector: selector }, { project });
+    for (const { resource, revision } of removals) {
+      const { kind, name } = resource!;
+      onProgress(`${kind} ${name}`);
+      await call(rpc.resource.prune, { ...scope, selector, kind, name, revision, force: true, acceptedLosses }, { project });
+    }
+    return warnings.length ? <Report title="Some resources were kept." warnings={warnings} /> : undefined;
+  },
+});
+
+/** Groups the visible apps and their storage by Compose project. */
+function composeProjects(): ComposeProject[] {
+  const found = new Map<string, ComposeProject>();
+  const members = { apps: live.app.visible, storage: [...live.volume.visible, ...live.share.visible] };
+  for (const column of ["apps", "storage"] as const) {
+    for (const member of members[column]) {
+      const { project } = member;
+      const name = member.meta.labels[projectLabel];
+      if (!name) continue;
+      const id = `${project}/${name}`;
+      if (!found.has(id)) found.set(id, { id, name, project, apps: [], storage: [] });
+      found.get(id)![column].push(member.name);
+    }
+  }
+  return [...found.values()];
+}
+
+export function ComposeProjects() {
+  return (
+    <List<ComposeProject>
+      label="Compose projects"
+      rows={composeProjects()}
+      actions={[loadProject]}
+      menu={(p) => [removeProject(p)]}
+      columns={[col.name(), col.project(), col.tags("Apps", (p) => p.apps), col.tags("Storage", (p) => p.storage)]}
+    />
+  );
+}
