@@ -55,8 +55,9 @@ var baseDocuments = map[string][]string{
 }
 
 // sampledKinds lists the kinds that need base documents. A store cannot be created without Ceph, so
-// TestStore in test/e2e applies its documents instead. TestRegistry does so for registries.
-var sampledKinds = slices.DeleteFunc(slices.Clone(apply.Kinds), func(kind string) bool { return kind == "store" || kind == apply.KindRegistry })
+// TestStore in test/e2e applies its documents instead. TestRegistry does so for registries, and
+// TestComposeKeysConverge for secrets.
+var sampledKinds = slices.DeleteFunc(slices.Clone(apply.Kinds), func(kind string) bool { return kind == "secret" || kind == "store" || kind == apply.KindRegistry })
 
 // minimalMessages holds the required fields of each protobuf message type. The test adds these
 // fields when it sets a field in a message that the YAML document does not contain yet.

@@ -74,8 +74,8 @@ func TestConvert(t *testing.T) {
 		{"ports", web("ports: ['127.0.0.1:53-54:63-64/udp', '80']"), `clusterPort: 54 guestPort: 64 udp: true address: 127.0.0.1`, "port 80 is not published"},
 		{"internal network", web("networks: [a, b]") + "networks: {a: {internal: true}, b: {external: true}}", `networkId: b .*networkId: my-shop-a .*name: b external: true`, ""},
 		{"links", web("links: ['db:sql']") + "  db: {image: db}", `aliases: - db - sql`, ""},
-		{"volume", web("volumes: [d:/d]") + "volumes: {d: {x-argon: {size: 1GiB}}}", `kind: volume name: my-shop-d sizeBytes: 1GiB`, ""},
-		{"volume of replicas", web("volumes: [d:/d], scale: 2") + "volumes: {d: {}}", `seed: true .*kind: share name: my-shop-d-share`, ""},
+		{"volume", web("volumes: [db:/d]") + "volumes: {db: {x-argon: {size: 1GiB}}}", `kind: volume name: my-shop-db sizeBytes: 1GiB`, ""},
+		{"volume of replicas", web("volumes: [db:/d], scale: 2") + "volumes: {db: {}}", `seed: true .*kind: share name: my-shop-db-share`, ""},
 		{"volumes_from", web("volumes: [/d]") + "  cron: {image: app, volumes_from: ['web:ro']}", `path: /d readOnly: true .*kind: share`, ""},
 		{"anonymous volume", web("volumes: [/d], scale: 2"), `my-shop-web-d-\{instance} .*name: my-shop-web-d-2`, ""},
 		{"read-only directory", web("volumes: ['./conf:/etc/app:ro']"), `path: /etc/app/run.sh mode: "0555" tmpfs: - path: /etc/app`, ""},
@@ -111,22 +111,22 @@ func TestConvert(t *testing.T) {
 
 func TestConvertErrors(t *testing.T) {
 	for text, want := range map[string]string{
-		web("network_mode: host"):                                           "host is not supported",
-		web("volumes: ['/var/run/docker.sock:/s']"):                         "belongs to the host",
-		web("volumes: ['./typo.conf:/etc/app.conf']"):                       "./typo.conf does not exist",
-		web("volumes: ['./src:/data']"):                                     "exceeds the limits",
-		web("build: ., volumes: ['./src:/data']"):                           "exceeds the limits",
-		web("volumes: ['./links:/etc/app:ro']"):                             "symlink",
-		web("ports: ['1:1/sctp']"):                                          "protocol sctp",
-		web("restart: sometimes"):                                           "invalid policy",
-		web("scale: 4294967297"):                                            "out of range",
-		web("runtime: other"):                                               "services.web.runtime: not supported",
-		web("x-argon: {typo: 1}"):                                           "typo: unknown field",
-		web("typo: 1"):                                                      "typo",
-		web("profiles: [debug]"):                                            "no service is enabled",
-		web("") + "  WEB: {image: app}":                                     "has the same name",
-		web("secrets: [s]") + "secrets: {s: {environment: UNSET}}":          "UNSET is not set",
-		web("volumes: [d:/d]") + "volumes: {d: {driver_opts: {type: nfs}}}": "driver_opts",
+		web("network_mode: host"):                                             "host is not supported",
+		web("volumes: ['/var/run/docker.sock:/s']"):                           "belongs to the host",
+		web("volumes: ['./typo.conf:/etc/app.conf']"):                         "./typo.conf does not exist",
+		web("volumes: ['./src:/data']"):                                       "exceeds the limits",
+		web("build: ., volumes: ['./src:/data']"):                             "exceeds the limits",
+		web("volumes: ['./links:/etc/app:ro']"):                               "symlink",
+		web("ports: ['1:1/sctp']"):                                            "protocol sctp",
+		web("restart: sometimes"):                                             "invalid policy",
+		web("scale: 4294967297"):                                              "out of range",
+		web("runtime: other"):                                                 "services.web.runtime: not supported",
+		web("x-argon: {typo: 1}"):                                             "typo: unknown field",
+		web("typo: 1"):                                                        "typo",
+		web("profiles: [debug]"):                                              "no service is enabled",
+		web("") + "  WEB: {image: app}":                                       "has the same name",
+		web("secrets: [s]") + "secrets: {s: {environment: UNSET}}":            "UNSET is not set",
+		web("volumes: [db:/d]") + "volumes: {db: {driver_opts: {type: nfs}}}": "driver_opts",
 	} {
 		if _, err := convert(t, text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s\ngot error %v, want %q", text, err, want)
@@ -137,7 +137,7 @@ func TestConvertErrors(t *testing.T) {
 // TestTranslatedKeysHaveAnEffect keeps translatedKeys from silencing a key that the converter ignores.
 func TestTranslatedKeysHaveAnEffect(t *testing.T) {
 	samples := map[string]string{
-		"build": "src", "cap_add": "[SYS_PTRACE]", "cpu_period": "1000, cpu_quota: 500", "cpu_quota": "500", "cpu_shares": "2", "cpus": "2",
+		"build": "src", "container_name": "www", "cap_add": "[SYS_PTRACE]", "cpu_period": "1000, cpu_quota: 500", "cpu_quota": "500", "cpu_shares": "2", "cpus": "2",
 		"env_file": "app.env", "environment": "{A: b}", "extends": "{file: base.yaml, service: base}", "extra_hosts": "['a:192.0.2.1']",
 		"init": "true", "label_file": "app.env", "labels": "{a: b}", "mem_limit": "1g", "mem_reservation": "1g", "network_mode": "none",
 		"pids_limit": "99", "pull_policy": "never", "read_only": "true", "restart": "'no'", "scale": "2", "shm_size": "1g", "stdin_open": "true",
