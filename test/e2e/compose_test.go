@@ -36,7 +36,7 @@ func composeProject(t *testing.T, c *harness.Cluster) string {
 	must(t, err)
 	dir := t.TempDir()
 	must(t, tarball.WriteToFile(filepath.Join(dir, "image.tar"), name.MustParseReference("busybox:test"), image))
-	c.Argon(c.S(1), "image", "import", "busybox", filepath.Join(dir, "image.tar"), "--format", "app")
+	c.Argon(c.S(1), "image", "import", "busybox", filepath.Join(dir, "image.tar"))
 	must(t, os.CopyFS(dir, os.DirFS("testdata/compose")))
 	return filepath.Join(dir, "shop")
 }

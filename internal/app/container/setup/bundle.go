@@ -41,6 +41,11 @@ func (k *creator) bundle(mounts *mounts, files []container.Mount, ns *os.File) (
 	if err != nil {
 		return nil, err
 	}
+	for _, t := range k.spec.Tmpfs {
+		if t.ReadOnly { // runc applies this after it has created the mount points inside the tmpfs.
+			b.Linux.ReadonlyPaths = append(slices.Clip(b.Linux.ReadonlyPaths), t.Path)
+		}
+	}
 	if k.ownsNetwork {
 		b.Linux.Namespaces[slices.IndexFunc(b.Linux.Namespaces, isUserNamespace)].Path = ns.Name()
 	}

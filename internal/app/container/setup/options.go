@@ -46,9 +46,6 @@ func (k *creator) mountTmpfs(t runopts.Tmpfs, at string) error {
 	if t.Exec {
 		flags = noSuidDev
 	}
-	if t.ReadOnly {
-		flags |= unix.MS_RDONLY
-	}
 	if err := os.MkdirAll(at, 0o755); err != nil {
 		return err
 	}
