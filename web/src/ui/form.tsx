@@ -50,7 +50,8 @@ export function Form({ action, onClose }: { action: Action; onClose?(): void }) 
     onProgress("Working…");
     try {
       const result =
-        (await action.run(values, { file: files[0], files, changed, acceptedLosses: losses ?? [], onProgress })) ?? undefined;
+        (await action.run(values, { file: files[0], files, changed, acceptedLosses: losses ?? [], onProgress })) ??
+        undefined;
       actionCount.value++;
       setOutcome({ result });
       if (!result) {

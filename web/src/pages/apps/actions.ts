@@ -1,5 +1,5 @@
 import { rpc } from "@/api/rpc";
-import { type Live, live, type Named } from "@/api/store";
+import { type Live, type Named } from "@/api/store";
 import { DesiredState } from "@/gen/argon/v1/machine_pb";
 import { action, type Actions, type Field, nameField, networkField, on } from "@/lib/action";
 import { exactSize } from "@/lib/format";

@@ -44,7 +44,14 @@ function Report({ title, warnings }: { title: string; warnings: string[] }) {
 function applyCommand(v: Values): string[] {
   const profiles = lines(v.profiles).flatMap((profile) => ["--profile", profile]);
   const variables = v.variables ? ["--env-file", "FILE"] : [];
-  return ["apply", "-f", v.directory || "compose.yaml", ...(v.name ? ["--name", v.name] : []), ...profiles, ...variables];
+  return [
+    "apply",
+    "-f",
+    v.directory || "compose.yaml",
+    ...(v.name ? ["--name", v.name] : []),
+    ...profiles,
+    ...variables,
+  ];
 }
 
 /** Runs the steps of a plan that the user has seen. */
@@ -90,14 +97,23 @@ const loadProject: Action = {
     const { name, directory, project } = v;
     const converted = await call(
       rpc.resource.convertCompose,
-      { name, directory, files: await readProject(v, chosen), environment: lines(v.variables), profiles: lines(v.profiles) },
+      {
+        name,
+        directory,
+        files: await readProject(v, chosen),
+        environment: lines(v.variables),
+        profiles: lines(v.profiles),
+      },
       { project },
     );
     const files = [converted.manifest!];
     const { steps, warnings } = await call(rpc.resource.planApply, { files }, { project });
     return (
       <>
-        <Report title={steps.length ? "Review the changes." : "Nothing to change."} warnings={[...converted.warnings, ...warnings]} />
+        <Report
+          title={steps.length ? "Review the changes." : "Nothing to change."}
+          warnings={[...converted.warnings, ...warnings]}
+        />
         {steps.length > 0 && <Form action={applyPlan(v, files, steps)} />}
       </>
     );
@@ -131,11 +147,19 @@ const removeProject = ({ name, project, storage }: ComposeProject): Action => ({
   async run({ volumes }, { acceptedLosses, onProgress }) {
     const selector = { [projectLabel]: name };
     const scope = { delete: true, keepData: !volumes };
-    const { removals, warnings } = await call(rpc.resource.planApply, { ...scope, pruneSelector: selector }, { project });
+    const { removals, warnings } = await call(
+      rpc.resource.planApply,
+      { ...scope, pruneSelector: selector },
+      { project },
+    );
     for (const { resource, revision } of removals) {
       const { kind, name } = resource!;
       onProgress(`${kind} ${name}`);
-      await call(rpc.resource.prune, { ...scope, selector, kind, name, revision, force: true, acceptedLosses }, { project });
+      await call(
+        rpc.resource.prune,
+        { ...scope, selector, kind, name, revision, force: true, acceptedLosses },
+        { project },
+      );
     }
     return warnings.length ? <Report title="Some resources were kept." warnings={warnings} /> : undefined;
   },
@@ -165,7 +189,7 @@ export function ComposeProjects() {
       rows={composeProjects()}
       actions={[loadProject]}
       menu={(p) => [removeProject(p)]}
-      columns={[col.name(), col.project(), col.tags("Apps", (p) => p.apps), col.tags("Storage", (p) => p.storage)]}
+      columns={[col.text("Name", (p) => p.name), col.project(), col.tags("Apps", (p) => p.apps), col.tags("Storage", (p) => p.storage)]}
     />
   );
 }

@@ -79,7 +79,15 @@ function Secrets() {
 export function AppsPage() {
   return (
     <Page title="Apps">
-      <Tabs base="/apps" tabs={{ Services: <Apps jobs={false} />, Jobs: <Apps jobs />, Compose: <ComposeProjects />, Secrets: <Secrets /> }} />
+      <Tabs
+        base="/apps"
+        tabs={{
+          Services: <Apps jobs={false} />,
+          Jobs: <Apps jobs />,
+          Compose: <ComposeProjects />,
+          Secrets: <Secrets />,
+        }}
+      />
     </Page>
   );
 }

@@ -123,7 +123,13 @@ export function MachineNics({ machine }: Props) {
             ip: { label: "IP address", placeholder: "Automatic" },
             options: nicOptionsField,
           },
-          command: (v) => ["machine", "network", "add", name, nicArgument(v.network, v.options) + (v.ip && `,ip=${v.ip}`)],
+          command: (v) => [
+            "machine",
+            "network",
+            "add",
+            name,
+            nicArgument(v.network, v.options) + (v.ip && `,ip=${v.ip}`),
+          ],
           request: (v) => ({
             name,
             joinNetworks: [{ networkId: v.network, addresses: lines(v.ip), ...parseNicOptions(v.options) }],
