@@ -38,7 +38,8 @@ func printMounts(pattern string) string {
 var echoImage = v1.Config{Entrypoint: []string{"echo", "entrypoint"}, Cmd: []string{"echo", "cmd"}}
 
 var parityCases = []parityCase{
-	{name: "user-default", script: printUser},
+	{name: "user-default", script: printUser, differs: "Supplementary groups", argon: "groups=0"},
+	{name: "user-root", image: v1.Config{User: "root"}, script: printUser},
 	{name: "user-name", image: v1.Config{User: "app"}, script: printUser},
 	{name: "user-number", image: v1.Config{User: "1000"}, script: printUser},
 	{name: "user-group", image: v1.Config{User: "app:log"}, script: printUser},

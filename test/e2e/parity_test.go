@@ -158,6 +158,7 @@ type podmanHost struct{ dir string }
 func newPodman(t *testing.T) podmanHost {
 	dir, err := os.MkdirTemp("", "podman") // Podman limits the length of the path.
 	must(t, err)
+	must(t, os.Symlink(filepath.Join(harness.Root(t), "test/e2e/testdata"), filepath.Join(dir, "testdata")))
 	p := podmanHost{dir}
 	t.Cleanup(func() {
 		must(t, errors.Join(p.command(context.Background(), "rm", "--all", "--force", "--time", "0").Run(), os.RemoveAll(dir)))
@@ -166,10 +167,12 @@ func newPodman(t *testing.T) podmanHost {
 }
 
 func (p podmanHost) command(ctx context.Context, args ...string) *exec.Cmd {
-	return exec.CommandContext(ctx, "podman", append([]string{
+	cmd := exec.CommandContext(ctx, "podman", append([]string{
 		"--root", p.dir + "/root", "--runroot", p.dir + "/run", "--tmpdir", p.dir + "/tmp", "--storage-driver", "vfs",
 		"--runtime", "runc", "--cgroup-manager", "cgroupfs", "--events-backend", "none",
 	}, args...)...)
+	cmd.Dir = p.dir // conmon leaves a file in the working directory after an OOM kill
+	return cmd
 }
 
 func (p podmanHost) run(t *testing.T, c parityCase, archive string) parityResult {

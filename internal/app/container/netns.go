@@ -57,6 +57,10 @@ func reexecInOwnNetwork(dir string, args []string) error {
 	if len(args) < 2 || json.Unmarshal([]byte(args[1]), &large) != nil {
 		return fmt.Errorf("invalid shim arguments %q", args)
 	}
+	self, err := os.Executable()
+	if err != nil {
+		return fmt.Errorf("find own executable: %w", err)
+	}
 	users, lock, err := allocateUsers(dir, large)
 	if err != nil {
 		return err
@@ -80,7 +84,7 @@ func reexecInOwnNetwork(dir string, args []string) error {
 		}
 		encoded, _ := json.Marshal(users) // numbers always encode
 		env := append(os.Environ(), fmt.Sprintf("%s=%s %d", usersVariable, encoded, lock.Fd()))
-		return fmt.Errorf("re-execute shim: %w", unix.Exec(os.Args[0], os.Args[:len(os.Args)-len(args)], env))
+		return fmt.Errorf("re-execute shim: %w", unix.Exec(self, os.Args[:len(os.Args)-len(args)], env))
 	})
 }
 

@@ -110,3 +110,15 @@ func TestLongLogLines(t *testing.T) {
 		t.Errorf("got %d lines with %d bytes, want 2 with %d", strings.Count(got, "\n"), len(got), len(want))
 	}
 }
+
+// A server without CAP_SYS_RESOURCE cannot raise the limits, and must say so.
+func TestOptionCapabilitiesLiftLimits(t *testing.T) {
+	h, s := newHost(t), shell("busybox renice -5 $$ && ulimit -l")
+	s.AddCapabilities = []string{"IPC_LOCK", "SYS_NICE"}
+	wait(t, h.run(t, s))
+	got := h.log(t, "a")
+	t.Log(got)
+	if got != "out unlimited\n" && !strings.Contains(got, "is lowered to this server's maximum") {
+		t.Error("the limits were neither lifted nor reported")
+	}
+}

@@ -62,7 +62,7 @@ func (k *creator) setSysctl(pid int, name, value string) error {
 		if _, err := fmt.Sscan(value, &first, &last); err != nil {
 			return fmt.Errorf("parse two group IDs: %w", err)
 		}
-		value = fmt.Sprint(k.hostID(first), k.hostID(last))
+		value = fmt.Sprint(k.users.HostID(min(first, runopts.MaxID)), k.users.HostID(min(last, runopts.MaxID)))
 	}
 	write := func() error { return os.WriteFile(runopts.SysctlPath(name), []byte(value), 0) }
 	if runopts.IsNetworkSysctl(name) {
@@ -121,6 +121,6 @@ func (k *creator) linkMtab() {
 	}
 	defer root.Close()
 	if root.Symlink("/proc/mounts", "etc/mtab") == nil {
-		_ = root.Lchown("etc/mtab", k.hostID(0), k.hostID(0))
+		_ = root.Lchown("etc/mtab", k.users.HostID(0), k.users.HostID(0))
 	}
 }

@@ -38,7 +38,7 @@ func (k *creator) mountTmpfs(t runopts.Tmpfs, at string) error {
 	if err != nil {
 		return err
 	}
-	data := fmt.Sprintf("mode=%o,uid=%d,gid=%d", mode, k.users.First+t.UID, k.users.First+t.GID)
+	data := fmt.Sprintf("mode=%o,uid=%d,gid=%d", mode, k.users.HostID(t.UID), k.users.HostID(t.GID))
 	if t.Bytes != 0 {
 		data += fmt.Sprintf(",size=%d", t.Bytes)
 	}
@@ -148,9 +148,5 @@ func (k *creator) copyDevice(d runopts.Device, at string) error {
 	if d.ReadOnly {
 		return unix.Chmod(at, 0o444)
 	}
-	return errors.Join(unix.Chown(at, k.hostID(about.Uid), k.hostID(about.Gid)), unix.Chmod(at, about.Mode&0o777))
+	return errors.Join(unix.Chown(at, k.users.HostID(about.Uid), k.users.HostID(about.Gid)), unix.Chmod(at, about.Mode&0o777))
 }
-
-// hostID returns the host's ID for a user or group in the container, or for the container's last ID
-// if id is out of range.
-func (k *creator) hostID(id uint32) int { return int(k.users.First + min(id, runopts.MaxID)) }
