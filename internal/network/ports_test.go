@@ -364,7 +364,7 @@ func FuzzHeader(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Add(good)
-	f.Add(slices.Concat([]byte{clientPrefix}, net.ParseIP("192.0.2.1"), good))
+	f.Add(slices.Concat([]byte{clientPrefix}, []byte(net.ParseIP("192.0.2.1")), good))
 	f.Add([]byte{64, 1, 2})
 	f.Add([]byte{udpFlag | 1, 'M', 0, 53})
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -60,7 +60,7 @@ func TestHostFirewalls(t *testing.T) {
 			l.await(from, fetchPage("10.90.0.2:8080"), "a-1")
 		}
 		l.awaitPage("10.90.0.2:8080", "a-1 10.90.0.254")
-		l.Eventually("no conflict is reported", func() bool { return !strings.Contains(l.argon("status"), "host firewall") })
+		l.Eventually("no conflict is reported", func() bool { return !strings.Contains(l.argon("status"), "firewall") })
 	}
 	connected()
 	l.onHost(1, "firewall-cmd --complete-reload")
@@ -77,7 +77,8 @@ func TestHostFirewalls(t *testing.T) {
 	l.onHost(2, "nft 'table inet own { chain forward { type filter hook forward priority 0; policy drop; }; }'")
 	var commands []string
 	l.Eventually("status reports the conflict", func() bool {
-		commands = regexp.MustCompile(`nft '.*'`).FindAllString(l.argon("status"), -1)
+		unwrapped := strings.Join(strings.Fields(l.argon("status")), " ")
+		commands = regexp.MustCompile(`nft '.*?'`).FindAllString(unwrapped, -1)
 		return len(commands) > 0
 	})
 	if out, err := l.S(1).Command(t.Context(), "network", "trace", "a", "b:80").CombinedOutput(); err == nil || !bytes.Contains(out, []byte("insert rule inet own forward")) {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -18,7 +19,10 @@ import (
 )
 
 // networkLab is a cluster of two servers whose apps are BusyBox web servers.
-type networkLab struct{ *harness.Cluster }
+type networkLab struct {
+	*harness.Cluster
+	image string
+}
 
 // labImage builds an image with BusyBox and keepalived. Its page shows the host name and the client.
 const labImage = `mkdir -p root/bin root/run root/tmp root/www/cgi-bin && cd root
@@ -29,10 +33,10 @@ tar -cf ../lab.tar .`
 
 func newNetworkLab(t *testing.T) networkLab {
 	harness.NeedRoot(t)
-	l := networkLab{harness.Up(t, devcluster.Options{Servers: 2, Netns: true, Settings: &argonv1.Settings{Lease: durationpb.New(time.Minute)}})}
+	l := networkLab{Cluster: harness.Up(t, devcluster.Options{Servers: 2, Netns: true, Settings: &argonv1.Settings{Lease: durationpb.New(time.Minute)}})}
 	dir := t.TempDir()
 	l.onHost(1, "cd "+dir+"\n"+labImage)
-	l.argon("image import lab " + dir + "/lab.tar")
+	l.image = filepath.Join(dir, "lab.tar")
 	for _, s := range l.Servers() {
 		l.argon("server set " + s.Name + " --label name=" + s.Name)
 	}
@@ -47,7 +51,7 @@ func (l networkLab) argon(command string) string {
 // start runs a web server that listens only on IPv4.
 func (l networkLab) start(app string, server int, flags string) {
 	l.T.Helper()
-	l.argon(fmt.Sprintf("app run %s --image lab --on-label name=s%d --stop-timeout 1s %s -- httpd -f -p 0.0.0.0:80 -h /www", app, server, flags))
+	l.argon(fmt.Sprintf("app run %s --image %s --on-label name=s%d --stop-timeout 1s %s -- httpd -f -p 0.0.0.0:80 -h /www", app, l.image, server, flags))
 }
 
 func (l networkLab) hostCommand(server int, args ...string) *exec.Cmd {
@@ -73,7 +77,14 @@ func (l networkLab) inApp(app, script string) string {
 // await repeats a script in an app until its output contains want.
 func (l networkLab) await(app, script, want string) {
 	l.T.Helper()
-	l.Eventually(fmt.Sprintf("%q in %s prints %q", script, app, want), func() bool { return strings.Contains(l.inApp(app, script), want) })
+	last := ""
+	l.Eventually(fmt.Sprintf("%q in %s prints %q", script, app, want), func() bool {
+		if out := l.inApp(app, script); out != last {
+			last = out
+			l.T.Logf("%s: %s: %q", app, script, out)
+		}
+		return strings.Contains(last, want)
+	})
 }
 
 func (l networkLab) awaitPage(address, want string) {
@@ -170,7 +181,7 @@ func TestKeepalived(t *testing.T) {
 		{"lan", "--bridge br0 --subnet 10.91.0.0/24 --range 10.91.0.50-10.91.0.60", "10.91.0.100", ",allow-mac=00:00:5e:00:01:07", "use_vmac"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			l := networkLab{l.For(t)}
+			l := networkLab{l.For(t), l.image}
 			master, backup, client := tc.name+"-master", tc.name+"-backup", tc.name+"-client"
 			flags, page := "--cap-add NET_ADMIN,NET_RAW --network "+tc.name, fetchPage(net.JoinHostPort(tc.ip, "81"))
 			l.argon("network create " + tc.name + " " + tc.network)

@@ -132,7 +132,7 @@ func TestTrace(t *testing.T) {
 		{"probe", "198.51.100.7", 0, "STOPPED network lab is isolated and has no outbound access"},
 		// Other networks.
 		{"web", "probe", 80, "STOPPED web and probe share no network [JOIN_NETWORK machine web lab]"},
-		{"web", "alone", 80, "STOPPED web and alone share no network: use published port 8080 on another server"},
+		{"web", "alone", 80, "STOPPED web and alone share no network: use published port 8080 on any server"},
 		{"web", "alone", 81, "STOPPED web and alone share no network [PUBLISH_PORT machine alone]"},
 		{"web", "10.2.0.2", 80, "STOPPED 10.2.0.2 is in network lab, but web is not: there is no routing between networks"},
 		{"desk", "till", 80, "desk (mac-of-desk) on s1; bridge br0 on s1 for network office; the external network, to bridge br0 of s2; till (mac-of-till) on s2"},
@@ -148,9 +148,9 @@ func TestTrace(t *testing.T) {
 		{"web", "198.51.100.99", 80, web + "STOPPED server s1 has no route to 198.51.100.99: see `ip route` there"},
 		{"host", "198.51.100.99", 80, "host (10.3.0.2, mac-of-host) on s2; bridge of network routed on s2; STOPPED server s2 has no route to 198.51.100.99: see `ip route` there"},
 		// Servers and published ports.
-		{"web", "203.0.113.1", 22, web + "STOPPED a machine can reach its own server only by ping and for the gateway's DHCP and DNS"},
+		{"web", "203.0.113.1", 22, web + "STOPPED a machine can reach its own server only by ping and for the gateway's DHCP and DNS, or on a published port"},
 		{"web", "192.0.2.1", 0, web + "server s1"},
-		{"web", "192.0.2.1", 8080, web + "STOPPED a machine can reach its own server only by ping and for the gateway's DHCP and DNS"},
+		{"web", "192.0.2.1", 8080, web + "server s1; published port 8080, forwarded to port 80 of alone; alone on s1"},
 		{"web", "192.0.2.2", 7440, web + "egress from s1 with source 192.0.2.1; STOPPED TCP 7440 is a cluster port: machines and containers cannot connect to it"},
 		{"web", "192.0.2.2", 22, web + "egress from s1 with source 192.0.2.1; server s2"},
 		{"web", "192.0.2.2", 8080, web + "egress from s1 with source 192.0.2.1; server s2; published port 8080, forwarded to port 80 of alone; alone on s1"},

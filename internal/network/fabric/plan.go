@@ -62,6 +62,9 @@ func entries(n layout.Network, members iter.Seq[layout.Member]) map[string]map[e
 		default:
 			continue // not running
 		}
+		if m.Local && m.HasExtraMACs() {
+			continue // The gateway must ask which MAC address the guest uses.
+		}
 		for _, a := range m.Addresses {
 			add(entry{kind: neighbourEntry, device: n.Bridge(), mac: m.MAC, ip: a})
 		}

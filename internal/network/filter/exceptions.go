@@ -94,11 +94,14 @@ func (s *setBuilder) nicRules(n layout.Network, m layout.Member) (list []exprs) 
 // reaching the gateway. The server would forward them without NAT, or reply to the forged address.
 func dropForeignSources(n layout.Network, m layout.Member) (list []exprs) {
 	tap := from(m.Tap + "\x00")
-	local := []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 32), netip.PrefixFrom(netip.IPv6Unspecified(), 128), linkLocalPrefix}
+	local := []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 32)}
+	if n.HasIPv6() { // Otherwise, there may be no IPv6 rules that protect the host.
+		local = append(local, netip.PrefixFrom(netip.IPv6Unspecified(), 128), linkLocalPrefix)
+	}
 	for _, p := range slices.Concat(n.Subnets, local) {
 		list = append(list, join(tap, source(p), accept))
 	}
-	return append(list, join(tap, etherType(ip4), spoofed), join(tap, etherType(ip6), spoofed))
+	return append(list, join(tap, etherType(ip4), spoofed), join(tap, source(linkLocalPrefix), drop), join(tap, etherType(ip6), spoofed))
 }
 
 // macSet adds a set of the MAC addresses that an interface may use, and returns a lookup in it.

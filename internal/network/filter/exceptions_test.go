@@ -3,6 +3,7 @@ package filter
 import (
 	"net"
 	"os"
+	"os/exec"
 	"testing"
 	"time"
 
@@ -99,5 +100,21 @@ func TestForeignSourceStaysInOverlay(t *testing.T) {
 	leaked := w.outside.Capture("eth0", []byte{192, 0, 2, 77})
 	if !blocked(t, w.machine, "192.0.2.77", externalAddress+":80") || leaked() {
 		t.Error("a foreign source address left the network")
+	}
+}
+
+func TestNoIPv6ToHostFromIPv4Overlay(t *testing.T) {
+	w := newTestbed(t)
+	w.network.Members[0].Exceptions = &layout.Exceptions{AnyAddress: true}
+	w.server.Do(networktest.End{Name: w.network.Bridge(), Address: "fd99::1/64"}.Up)
+	w.machine.Do(networktest.End{Name: "eth0", Address: "fe80::2/64"}.Up)
+	w.machine.Do(func() error { return exec.Command("ip", "route", "add", "fd99::1", "dev", "eth0").Run() })
+	listen(t, w.server, "[fd99::1]:22")
+	if !reaches(t, w.machine, "", "[fd99::1]:22") {
+		t.Fatal("the host is unreachable even without rules")
+	}
+	w.apply()
+	if !blocked(t, w.machine, "", "[fd99::1]:22") {
+		t.Error("a machine reached its host from a link-local address")
 	}
 }

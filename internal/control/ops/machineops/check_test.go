@@ -40,11 +40,13 @@ func TestCheckMachine(t *testing.T) {
 		"apply only to a new disk": func(r *argonv1.CreateMachineRequest) {
 			r.Image, r.Spec.VolumeIds, r.DiskBytes = "", []string{"a"}, ops.MiB
 		},
-		"too many disks":           func(r *argonv1.CreateMachineRequest) { r.Spec.VolumeIds = make([]string, 17) },
-		"port 0":                   func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = ports(0, 80) },
-		"port 65536":               func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = ports(80, 65536) },
-		"published twice":          func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = append(ports(80, 80), ports(80, 81)...) },
-		"too many published ports": func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = make([]*argonv1.PublishedPort, 65) },
+		"too many disks":  func(r *argonv1.CreateMachineRequest) { r.Spec.VolumeIds = make([]string, 17) },
+		"port 0":          func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = ports(0, 80) },
+		"port 65536":      func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = ports(80, 65536) },
+		"published twice": func(r *argonv1.CreateMachineRequest) { r.Spec.Ports = append(ports(80, 80), ports(80, 81)...) },
+		"too many published ports": func(r *argonv1.CreateMachineRequest) {
+			r.Spec.Ports = make([]*argonv1.PublishedPort, record.MaxPorts+1)
+		},
 	} {
 		t.Run(wantErr, func(t *testing.T) {
 			r := good()
