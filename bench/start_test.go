@@ -45,8 +45,8 @@ func BenchmarkStartVersusPodman(b *testing.B) {
 }
 
 // podmanScript prints the nanoseconds that Podman takes to start the containers, with two commands
-// per CPU at a time. It runs in new network and mount namespaces, so that Podman's bridge, firewall
-// rules and state do not touch the host.
+// per CPU at a time. It runs in new namespaces, so that Podman's bridge, firewall rules and state do
+// not touch the host, and none of its processes outlives the script.
 const podmanScript = `
 ip link set lo up
 for dir in /run /var/lib /dev/shm; do mount -t tmpfs tmpfs $dir; done
@@ -62,7 +62,7 @@ test $($podman ps --quiet | wc -l) -gt $COUNT
 `
 
 func startWithPodman(b *testing.B, archive, network string) {
-	cmd := exec.Command("unshare", "--net", "--mount", "sh", "-ec", podmanScript)
+	cmd := exec.Command("unshare", "--net", "--pid", "--fork", "--mount-proc", "sh", "-ec", podmanScript)
 	cmd.Env = append(os.Environ(), "DIR="+b.TempDir(), "ARCHIVE="+archive, "NETWORK="+network, "SCRIPT="+idleScript, "COUNT="+strconv.Itoa(startedContainers))
 	cmd.Stderr = b.Output()
 	out, err := cmd.Output()

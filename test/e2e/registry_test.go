@@ -153,7 +153,7 @@ func TestRegistry(t *testing.T) {
 	push("first")
 	c.refuses("image pull "+ref, "import-allow")
 	c.prints("cluster set --import-allow "+host, "")
-	c.refuses("image pull "+ref, "(?s)unknown authority.*argon registry")
+	c.refuses("image pull "+ref, "(?s)unknown authority.*argon help registry")
 	c.prints("registry login --ca-file ca.pem "+host, "private CA")
 	c.refuses("image pull "+ref, "requires a valid login")
 	c.refuses("registry login --ca-file ca.pem -u ci --password-stdin "+host, "access denied")

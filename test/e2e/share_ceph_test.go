@@ -105,6 +105,7 @@ func TestCephShare(t *testing.T) {
 		{"ownership", cephShare.checkOwnership},
 		{"coherence", cephShare.checkCoherence},
 		{"volume", cephShare.checkVolume},
+		{"seed", cephShare.checkSeed},
 		{"machine", cephShare.checkMachine},
 		{"server mount", cephShare.checkServerMount},
 		{"independence", cephShare.checkIndependence},
@@ -267,4 +268,13 @@ func TestCephShareSuites(t *testing.T) {
 			suite.run(open("a"), open("b"))
 		})
 	}
+}
+
+// checkSeed starts two instances whose programs come from the share that they seed.
+func (c cephShare) checkSeed() {
+	c.argon("share create seeded --store big --size 320MiB")
+	c.argon("app run seeder --image web --instances 2 --stop-timeout 1s --share seeded:/bin,seed -- sleep 9999")
+	c.in("seeder", "grep ' /bin ' /proc/mounts && ! ls -A /bin | grep argon")
+	c.argon("app rm seeder --force --yes")
+	c.argon("share rm seeded --yes")
 }

@@ -473,6 +473,12 @@ var Details = []output.Column[*argonv1.AppView]{
 		var list []string
 		for _, volume := range v.GetApp().GetSpec().GetVolumes() {
 			text := volume.GetName() + " at " + volume.GetPath()
+			if dir := volume.GetSubPath(); dir != "" {
+				text += fmt.Sprintf(" (subpath %q)", dir)
+			}
+			if volume.GetNoCopy() {
+				text += " (nocopy)"
+			}
 			if volume.GetReadOnly() {
 				text += " (read-only)"
 			}

@@ -209,7 +209,7 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringVar(&p.reloadSignal, "reload-signal", "", "send `SIGNAL`, such as SIGHUP, to instances when a secret file changes, instead of replacing them")
 	p.options.add(cmd)
 	secret.AddFlags(cmd, &p.secrets, &p.envSecrets)
-	f.StringArrayVar(&p.shares, "share", nil, "mount a share in every instance, as `NAME:PATH[,ro]`, such as home:/var/www (repeatable)")
+	f.StringArrayVar(&p.shares, "share", nil, "mount a share in every instance, as `NAME:PATH[,ro|,seed]`, such as home:/var/www (repeatable)")
 	f.StringArrayVar(&p.volumes, "volume", nil, "mount a volume, as `NAME:PATH[,OPTION...]`, such as data:/var/data,size=20GiB (repeatable)")
 	f.StringArrayVar(&p.networks, "network", nil, "connect to the network `NAME[,OPTION...]`, with the options "+network.NICOptions+", dns-ipv6 (repeatable; default: the network named default)")
 	f.Var(&p.memory, "memory", "memory limit per instance; an instance that exceeds it is killed")

@@ -112,7 +112,7 @@ func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRe
 	isPath := strings.HasPrefix(source, "./") || strings.HasPrefix(source, "../") || filepath.IsAbs(source)
 	about, err := os.Stat(source)
 	switch {
-	case err == nil && about.IsDir():
+	case err == nil && about.IsDir() && image.IsLocalFile(source):
 		return nil, fmt.Errorf("%s is a directory: create a tarball of it, for example with `tar -C %s -czf files.tar.gz .`", source, source)
 	case err == nil && image.IsLocalFile(source):
 		data, err := transfer.OpenSource(sess, source)

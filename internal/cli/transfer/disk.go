@@ -39,10 +39,10 @@ func NameAndFiles(file string) cobra.PositionalArgs {
 	}
 }
 
-// IsStream reports whether a path is neither a regular file nor a block device.
+// IsStream reports whether a path is neither a block device nor a regular file with a known size.
 func IsStream(path string) bool {
 	about, err := os.Stat(path)
-	return path == "-" || err != nil || about.Mode().Type()&^os.ModeDevice != 0
+	return path == "-" || err != nil || about.Mode().Type()&^os.ModeDevice != 0 || about.Mode().IsRegular() && about.Size() == 0
 }
 
 // OpenMachine reads another product's machine or disks from local files.
@@ -89,7 +89,7 @@ func (d *Disk) Open(ctx context.Context, sess *session.Session, c *client.Client
 		return nil, errors.New("--format applies only to a single file with one disk")
 	}
 	if i := slices.IndexFunc(d.Paths, IsStream); i >= 0 {
-		return nil, fmt.Errorf("%s is missing or is not a regular file", fetch.Redact(d.Paths[i]))
+		return nil, fmt.Errorf("%s is missing, empty or not a regular file", fetch.Redact(d.Paths[i]))
 	}
 	if err := d.verify(); err != nil {
 		return nil, err

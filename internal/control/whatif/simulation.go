@@ -150,6 +150,9 @@ func (p *Simulation) delete(r proto.Message) {
 	case *argonv1.Machine:
 		p.State.Machines.Delete(r.GetMeta().GetId())
 		p.changed(catalog.KindMachine, r.GetMeta().GetId())
+	case *argonv1.Image:
+		p.State.Images.Delete(r.GetMeta().GetId())
+		p.changed(catalog.KindImage, r.GetMeta().GetId())
 	case *argonv1.Volume:
 		p.State.Volumes.Delete(r.GetMeta().GetId())
 		p.changed(catalog.KindVolume, r.GetMeta().GetId())
