@@ -62,8 +62,8 @@ func (c *converter) mountLocalPath(mounts []mount) {
 	case err != nil && !missing:
 		c.fail(key, "%v", err)
 	default:
-		if !inProject && len(files) > 0 {
-			c.warn(key, "%s is copied from this computer to the cluster", name)
+		if len(files) > 0 {
+			c.warnIfOutside(key, m.Source)
 		}
 		c.mountFiles(name, files, mounts)
 		if len(files) == 0 || files[0].name != "." {
@@ -71,6 +71,14 @@ func (c *converter) mountLocalPath(mounts []mount) {
 		} else if writable {
 			c.warn(key, "%s is mounted as a read-only copy", name)
 		}
+	}
+}
+
+// warnIfOutside reports the upload of a local path that is not part of the project directory.
+func (c *converter) warnIfOutside(key, source string) {
+	dir, _ := filepath.EvalSymlinks(c.project.WorkingDir)
+	if target, err := filepath.EvalSymlinks(source); err == nil && !within(target, dir) {
+		c.warn(key, "%s is copied from this computer to the cluster", target)
 	}
 }
 

@@ -83,6 +83,7 @@ func TestConvert(t *testing.T) {
 		{"data directory", web("volumes: ['./data:/data']"), `imageId: app volumes: - name: my-shop-data-\w+ path: /data labels`, "replaced by the volume"},
 		{"source code", web("build: src, volumes: ['./src:/src']"), `imageId: app labels`, "./src is not mounted"},
 		{"secret", web("secrets: [{source: s, target: t, uid: '5', mode: 0440}]") + "secrets: {s: {environment: TOKEN}}", `path: /run/secrets/t uid: 5 mode: "0440" .*YWJj`, ""},
+		{"file outside the project", web("secrets: [s]") + "secrets: {s: {file: links/passwd}}", ``, "/etc/passwd is copied"},
 		{"config", web("configs: [c]") + "configs: {c: {content: abc}}", `path: /c .*YWJj`, ""},
 		{"extension", web("x-argon: {template: {priority: high}}"), `imageId: app priority: high`, ""},
 		{"unsupported key", web("deploy: {update_config: {delay: 1s}}"), ``, "services.web.deploy.update_config.delay: ignored"},

@@ -42,6 +42,9 @@ func (c *converter) mountSecret(s *service, section, dir string, ref types.FileR
 		c.add(origin, &argonv1.SetSecretRequest{Name: use.GetName()}, apply.Directives{External: true})
 	} else if file, err := c.contentOf(object); c.check(origin, err) {
 		c.add(origin, &argonv1.SetSecretRequest{Name: use.GetName(), Value: file.content, Labels: c.labels(origin, object.Labels)}, apply.Directives{})
+		if object.File != "" {
+			c.warnIfOutside(origin, object.File)
+		}
 		if file.executable {
 			use.Mode = executableMode
 		}

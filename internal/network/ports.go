@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -21,7 +22,7 @@ type Publication struct {
 	Port    uint16
 	Target  Target
 	Machine string // the machine's name, for messages
-	Project string // the machine's project, for events
+	Project string // the machine's project; empty for the default project
 	// Address restricts the addresses on which the port is opened. See [Binds].
 	Address netip.Addr `json:",omitzero"`
 	// PreserveClientIP makes connections to the guest come from the client's address.
@@ -88,6 +89,8 @@ type Ports struct {
 
 	mu        sync.Mutex
 	listeners map[portKey]*listener
+	// sockets counts the open listeners.
+	sockets, maxSockets uint64
 }
 
 // portKey identifies a published port. TCP and UDP have separate port numbers.
@@ -113,12 +116,24 @@ func NewPorts(o Options) *Ports {
 		o.Listen = o.Host.ListenConfig().Listen
 	}
 	return &Ports{
-		o:         o,
-		accepted:  make(chan struct{}, o.MaxConns),
-		tunnelled: make(chan struct{}, o.MaxConns),
-		rates:     rates{limit: o.Rate},
-		listeners: map[portKey]*listener{},
+		o:          o,
+		accepted:   make(chan struct{}, o.MaxConns),
+		tunnelled:  make(chan struct{}, o.MaxConns),
+		rates:      rates{limit: o.Rate},
+		listeners:  map[portKey]*listener{},
+		maxSockets: socketLimit(),
 	}
+}
+
+// socketLimit returns the maximum number of listeners. They must not take the file descriptors and
+// the memory that the daemon needs to renew its lease.
+func socketLimit() uint64 {
+	const most = 1 << 14
+	var files syscall.Rlimit
+	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) != nil {
+		return most
+	}
+	return min(most, files.Cur/4)
 }
 
 // Run reconciles the listeners with the published ports until ctx is done, and then closes all
@@ -152,7 +167,13 @@ func (p *Ports) Run(ctx context.Context) error {
 func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
 	want := map[portKey][]Publication{}
 	for _, pub := range published {
+		// Only the default project gets the loopback addresses without asking, because a workload there
+		// could pose as a service of the host.
+		loopback := pub.Project == "" || pub.Address.IsLoopback()
 		for _, pub.Address = range listenAddresses(pub.Address, p.o.Address, p.addresses) {
+			if pub.Address.IsLoopback() && !loopback {
+				continue
+			}
 			at := portKey{pub.Port, pub.Target.UDP, pub.Address}
 			want[at] = append(want[at], pub)
 		}
@@ -258,6 +279,7 @@ func (l *listener) open(ctx context.Context) bool {
 		return false
 	}
 	l.socket = socket
+	l.ports.sockets++
 	l.clearBusy()
 	ctx, l.cancel = context.WithCancel(ctx)
 	l.done.Go(func() { serve(ctx) })
@@ -265,6 +287,9 @@ func (l *listener) open(ctx context.Context) bool {
 }
 
 func (l *listener) listen(ctx context.Context, address string) (io.Closer, func(context.Context), error) {
+	if l.ports.sockets >= l.ports.maxSockets {
+		return nil, nil, fmt.Errorf("the server has reached its limit of %d sockets for published ports", l.ports.maxSockets)
+	}
 	if l.pub.Target.UDP {
 		conn, err := l.ports.o.Host.ListenConfig().ListenPacket(ctx, "udp", address)
 		return conn, func(ctx context.Context) { l.servePackets(ctx, conn) }, err
@@ -290,6 +315,7 @@ func (l *listener) close() {
 	l.cancel()
 	l.done.Wait()
 	l.socket = nil
+	l.ports.sockets--
 }
 
 func (l *listener) serve(ctx context.Context, ln net.Listener) {

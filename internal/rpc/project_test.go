@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -177,6 +178,13 @@ func TestHostAccess(t *testing.T) {
 	editor.fails(adminOnly, "CreateVolume", `{"name": "x", "image": "app", "trust": true}`)
 	editor.fails(adminOnly, "CreateApp", `{"name": "x", "spec": {"template": {"container": {"bus": true}}}}`)
 	editor.ok("CreateNetwork", `{"name": "x"}`)
+
+	editor.fails("needs port 8200 on ::1", "CreateApp", newApp, "x", `, "ports": [{"clusterPort": 8200, "guestPort": 80, "address": "::1"}]`)
+	var ports []string
+	for i := range tenancy.MaxPublishedPorts { // App "a" already has one.
+		ports = append(ports, fmt.Sprintf(`{"clusterPort": %d, "guestPort": %[1]d}`, 20000+i))
+	}
+	editor.fails(adminOnly, "CreateApp", newApp, "x", `, "ports": [`+strings.Join(ports, ",")+"]")
 
 	const withOptions = `{"name": "x", "spec": {"template": {"container": {"imageId": "app", %s}}}}`
 	editor.fails(adminOnly, "CreateApp", withOptions, `"devices": [{"hostPath": "/dev/sda"}]`)

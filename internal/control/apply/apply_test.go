@@ -25,7 +25,7 @@ func sizes(text string) (uint64, error) {
 func TestReadErrors(t *testing.T) {
 	for _, tt := range []struct{ text, want string }{
 		{"kind: app\nname: web\nspec: {copys: 3}", `f, line 1: app web: spec.copys: unknown field (want one of instances, everywhere,`},
-		{"kind: network\nname: a\n---\n\n# the shop\nkind: prog\nname: web", `f, line 5: invalid kind prog (want one of network, project, group, user, device-pool, store, volume, share, machine, app`},
+		{"kind: network\nname: a\n---\n\n# the shop\nkind: prog\nname: web", `f, line 5: invalid kind prog (want one of network, project, group, user,`},
 		{"name: web", `f, line 1: invalid kind <nil> (want one of`},
 		{"kind: app", "f, line 1: app: name is required"},
 		{"kind: app\nname: web\nspec: {instances: many}", `spec.instances: invalid number "many"`},

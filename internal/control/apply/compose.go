@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
@@ -64,5 +65,21 @@ func (p *State) composeOrphans(desired []*Document) (warnings []string) {
 		}
 	}
 	slices.Sort(warnings)
+	return warnings
+}
+
+// dropBridgedAliases removes the DNS aliases of Compose services in bridged networks, where Argon serves
+// no DNS, and returns warnings. The converter cannot know the type of an external network.
+func (p *State) dropBridgedAliases(desired []*Document) (warnings []string) {
+	for _, d := range desired {
+		app, _ := d.Request.(*argonv1.CreateAppRequest)
+		for _, nic := range app.GetSpec().GetTemplate().GetNetworks() {
+			key := resource(catalog.KindNetwork, nic.GetNetworkId())
+			own, _ := p.resources[key].(*argonv1.CreateNetworkRequest) // nil for a shared network, which is bridged
+			if app.GetLabels()[ComposeProjectLabel] != "" && len(nic.GetAliases()) > 0 && p.names[key] != "" && own.GetSpec().GetOverlay() == nil {
+				nic.Aliases, warnings = nil, append(warnings, fmt.Sprintf("%s has no DNS name in the bridged %s", d, key))
+			}
+		}
+	}
 	return warnings
 }

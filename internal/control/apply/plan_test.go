@@ -98,3 +98,13 @@ func TestApplyFindsImageByRedactedURL(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestStoredRegistryPasswordKeepsItsTLSSettings(t *testing.T) {
+	p := newState()
+	p.add(KindRegistry, &argonv1.Meta{Name: "example.com"}, &argonv1.SetRegistryRequest{Name: "example.com", Username: "a", Password: "b"})
+	for fields, allowed := range map[string]bool{"plainHttp: true": false, "caPem: x": false, "plainHttp: true, password: b": true, "username: a": true} {
+		if _, err := p.Plan([]*Document{read(t, "{kind: registry, name: example.com, "+fields+"}")}); (err == nil) != allowed {
+			t.Errorf("%s: got error %v, want allowed = %v", fields, err, allowed)
+		}
+	}
+}

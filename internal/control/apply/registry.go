@@ -2,7 +2,9 @@ package apply
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -47,6 +49,19 @@ func (p *State) readRegistries(ctx context.Context, c Service) error {
 		p.add(KindRegistry, meta, &argonv1.SetRegistryRequest{
 			Name: r.GetHost(), Username: r.GetUsername(), Password: login.Password, CaPem: r.GetCaPem(), PlainHttp: r.GetPlainHttp(),
 		})
+	}
+	return nil
+}
+
+// checkRegistry refuses to reuse a stored password with other settings. Otherwise a user who does not
+// know the password could have it sent without TLS, or to a server with a certificate of their own.
+func (p *State) checkRegistry(d *Document) error {
+	have, _ := p.resources[d.Resource].(*argonv1.SetRegistryRequest)
+	if have.GetPassword() == "" || d.present["password"] != nil {
+		return nil
+	}
+	if slices.ContainsFunc(d.Changes(have), func(c Change) bool { return c.Path == "plain_http" || c.Path == "ca_pem" }) {
+		return errors.New("a change of plainHttp or caPem requires the password")
 	}
 	return nil
 }

@@ -149,6 +149,7 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 	if err != nil {
 		return nil, err
 	}
+	unnamed := now.dropBridgedAliases(desired)
 	steps, err := now.Plan(desired)
 	if err != nil {
 		return nil, invalid(err)
@@ -156,7 +157,7 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 	if err := c.dryRun(ctx, now, steps); err != nil {
 		return nil, err
 	}
-	res := &argonv1.PlanApplyResponse{Warnings: append(stale, now.ignoredFields(desired)...)}
+	res := &argonv1.PlanApplyResponse{Warnings: slices.Concat(stale, unnamed, now.ignoredFields(desired))}
 	for _, d := range desired {
 		res.Resources = append(res.Resources, d.ref())
 	}
@@ -245,6 +246,7 @@ func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream op
 	if err := c.useApprovedImages(ctx, desired, req.GetSteps()); err != nil {
 		return err
 	}
+	now.dropBridgedAliases(desired)
 	steps, err := now.approvedSteps(desired, req.GetSteps())
 	if err != nil {
 		return err

@@ -54,6 +54,9 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 		}
 	}
 	if !admin {
+		if n := tenancy.PublishedPorts(next); n > tenancy.MaxPublishedPorts && n > tenancy.PublishedPorts(st) {
+			return Errorf(ReasonTooMany, "project %s: only a cluster admin may publish more than %d ports", project.GetMeta().GetName(), tenancy.MaxPublishedPorts)
+		}
 		if size := tenancy.DefinitionBytes(next); size > tenancy.MaxDefinitionBytes && size > tenancy.DefinitionBytes(st) {
 			return Errorf(ReasonTooMany, "project %s: the definitions of its machines, app instances and secrets would take %s (limit %s)",
 				project.GetMeta().GetName(), humanize.IBytes(size), humanize.IBytes(tenancy.MaxDefinitionBytes))

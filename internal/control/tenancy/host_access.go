@@ -43,6 +43,9 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 		if p.GetClusterPort() < firstUnprivilegedPort {
 			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_LOW_PORTS, "port " + record.FormatPort(p.GetClusterPort(), p.GetUdp())})
 		}
+		if a := record.PortAddress(p); a.IsLoopback() { // Local programs trust whatever answers there.
+			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_LOW_PORTS, fmt.Sprintf("port %s on %s", record.FormatPort(p.GetClusterPort(), p.GetUdp()), a)})
+		}
 	}
 	needs = append(needs, containerNeeds(spec.GetContainer())...)
 	m, _ := r.(*argonv1.Machine)

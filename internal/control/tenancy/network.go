@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -61,6 +62,7 @@ func ownsAny[R record.Named](st *catalog.State, records iter.Seq[R]) bool {
 
 // spoofingNeeds returns the NIC options that reach beyond a project. A few extra addresses in the
 // project's own overlay do not. An unlimited number could fill the server's conntrack table and FDB.
+// An address outside the overlay could forge conntrack entries for connections to other hosts.
 func spoofingNeeds(st *catalog.State, spec *argonv1.MachineSpec) (needs []Need) {
 	for _, nic := range spec.GetNetworks() {
 		n := st.Networks.Get(nic.GetNetworkId())
@@ -72,7 +74,8 @@ func spoofingNeeds(st *catalog.State, spec *argonv1.MachineSpec) (needs []Need) 
 			need("a NIC without anti-spoofing")
 		}
 		for _, p := range record.AllowedIPs(nic) {
-			if bridged || !p.IsSingleIP() {
+			inside := slices.ContainsFunc(record.Subnets(n), func(subnet netip.Prefix) bool { return subnet.Contains(p.Addr()) })
+			if bridged || !p.IsSingleIP() || !inside {
 				need("allowed IP %s", p)
 			}
 		}
@@ -84,4 +87,21 @@ func spoofingNeeds(st *catalog.State, spec *argonv1.MachineSpec) (needs []Need) 
 		}
 	}
 	return needs
+}
+
+// MaxPublishedPorts limits the ports that the members of one project can publish, because each port
+// takes sockets and memory on every server.
+const MaxPublishedPorts = 1024
+
+// PublishedPorts counts the published ports of the selected project's machines and apps.
+func PublishedPorts(st *catalog.State) (n int) {
+	for g := range st.Apps.InProject() {
+		n += len(g.GetSpec().GetTemplate().GetPorts())
+	}
+	for m := range st.MachinesPublished() {
+		if st.Owns(m) && m.GetInstanceOf() == nil {
+			n += len(m.GetSpec().GetPorts())
+		}
+	}
+	return n
 }

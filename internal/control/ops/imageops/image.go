@@ -175,7 +175,8 @@ func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.I
 			SourceDigest:  staged.App.Digest,
 			Automatic:     header.GetAutomatic(),
 		}
-		if staged.Format == image.App {
+		// An archive can claim any tag, so merely running one must not redirect other apps to it.
+		if staged.Format == image.App && (!i.GetAutomatic() || wasPulled(i)) {
 			moveTags(st, txn, i, staged.App.Tags...)
 		}
 		txn.Create(i)

@@ -47,7 +47,7 @@ func RejectMachineSettings(_ *catalog.State, g *argonv1.App) error {
 		"start_order", "start_delay", "server_labels", "template", "cpuset", "huge_page_bytes", "device_pools",
 	} {
 		f := m.Descriptor().Fields().ByName(name)
-		if m.Has(f) && (f.Message() == nil || len(ops.PopulatedPaths(m.Get(f).Message(), "")) > 0) {
+		if m.Has(f) && (f.Message() == nil || f.IsMap() || len(ops.PopulatedPaths(m.Get(f).Message(), "")) > 0) {
 			return ops.Invalidf("%s: %s applies only to virtual machines", is, f.JSONName())
 		}
 	}

@@ -167,22 +167,26 @@ func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err er
 var fallbackPool = netip.MustParsePrefix("172.24.0.0/13")
 
 // freeSubnet returns an IPv4 subnet that is not taken and to which no server has a route. If there is
-// none, it ignores summary routes that cover all of Pool, such as 10.0.0.0/8.
+// none, it ignores summary routes that cover all of Pool, such as 10.0.0.0/8, and the reports of
+// confined servers.
 func freeSubnet(st *catalog.State, taken []netip.Prefix) (netip.Prefix, error) {
-	routed := routedSubnets(st)
+	routed := routedSubnets(st, false)
 	for _, pool := range []netip.Prefix{Pool, fallbackPool} {
 		if p, err := ipam.FreeSubnet(pool, poolBits(st), slices.Concat(taken, routed)); err == nil {
 			return p, nil
 		}
 	}
-	specific := slices.DeleteFunc(routed, func(p netip.Prefix) bool { return p.Bits() <= Pool.Bits() })
+	specific := slices.DeleteFunc(routedSubnets(st, true), func(p netip.Prefix) bool { return p.Bits() <= Pool.Bits() })
 	return ipam.FreeSubnet(Pool, poolBits(st), slices.Concat(taken, specific))
 }
 
 // routedSubnets returns the subnets that the servers are connected to or have routes to.
-func routedSubnets(st *catalog.State) []netip.Prefix {
+func routedSubnets(st *catalog.State, skipConfined bool) []netip.Prefix {
 	subnets := map[netip.Prefix]bool{}
 	for s := range st.Servers.Values() {
+		if skipConfined && !record.HasRole(s, record.RoleVote) {
+			continue
+		}
 		for _, text := range slices.Concat(s.GetHostAddresses(), s.GetHostRoutes()) {
 			if p, err := netip.ParsePrefix(text); err == nil {
 				subnets[p.Masked()] = true

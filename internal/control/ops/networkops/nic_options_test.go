@@ -36,6 +36,7 @@ func TestNICOptions(t *testing.T) {
 	for _, tc := range []struct{ network, nic, want string }{
 		{"shop", `aliases: "My_db.example" allowed_ips: "10.7.0.100" allowed_macs: "00:00:5e:00:01:07"`, ok},
 		{"shop", `allowed_ips: "0.0.0.0/0"`, grant},
+		{"shop", `allowed_ips: "192.0.2.99"`, grant},
 		{"shop", `no_anti_spoofing: true`, grant},
 		{"lan", `allowed_macs: "00:00:5e:00:01:07"`, grant},
 		{"lan", `trunk_vlans: 10`, grant},

@@ -20,7 +20,10 @@ func MayShareVolumes(g, owner *argonv1.App) bool {
 	builtIn := func(a *argonv1.App) bool {
 		return record.IsShare(a) || a.GetSpec().GetTemplate().GetContainer().GetBus()
 	}
-	return owner != nil && !builtIn(g) && !builtIn(owner) && (g.GetSpec().GetJob() != nil || owner.GetSpec().GetJob() != nil)
+	// Only cluster admins control an app with devices, which includes the programs on its volumes.
+	hasDevices := func(a *argonv1.App) bool { return len(a.GetSpec().GetTemplate().GetContainer().GetDevices()) > 0 }
+	return owner != nil && !builtIn(g) && !builtIn(owner) && hasDevices(g) == hasDevices(owner) &&
+		(g.GetSpec().GetJob() != nil || owner.GetSpec().GetJob() != nil)
 }
 
 // checkHandover returns an error unless an instance of g may now take a volume from its user.

@@ -1,0 +1,33 @@
+package network
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"testing"
+)
+
+func TestListenersAreRestricted(t *testing.T) {
+	var opened []string
+	refused := 0
+	p := NewPorts(Options{
+		Address: "192.0.2.1", Log: slog.New(slog.DiscardHandler),
+		Busy: func(Publication, error) { refused++ },
+		Listen: func(_ context.Context, _, address string) (net.Listener, error) {
+			opened = append(opened, address)
+			return net.Listen("tcp", "127.0.0.1:0")
+		},
+	})
+	defer p.reconcile(t.Context(), nil)
+	loopback := netip.MustParseAddr("127.0.0.1")
+	p.addresses, p.maxSockets = []netip.Addr{loopback}, 4
+	published := []Publication{{Port: 1}, {Port: 2, Project: "shop"}, {Port: 3, Project: "shop", Address: loopback}}
+	p.reconcile(t.Context(), published)
+	p.reconcile(t.Context(), append(published, Publication{Port: 4, Project: "shop"}))
+	slices.Sort(opened)
+	if want := []string{"127.0.0.1:1", "127.0.0.1:3", "192.0.2.1:1", "192.0.2.1:2"}; !slices.Equal(opened, want) || refused != 1 {
+		t.Errorf("opened %v and refused %d, want %v and 1", opened, refused, want)
+	}
+}
