@@ -30,6 +30,7 @@ func TestReadErrors(t *testing.T) {
 		{"kind: app", "f, line 1: app: name is required"},
 		{"kind: app\nname: web\nspec: {instances: many}", `spec.instances: invalid number "many"`},
 		{"kind: app\nname: web\nspec: {instances: -1}", `spec.instances: invalid number "-1"`},
+		{"kind: app\nname: web\nspec: {template: {container: {ulimits: [{hard: -1}, {hard: x}]}}}", `ulimits[1].hard: invalid number "x"`},
 		{"kind: app\nname: web\nspec: {singleton: 1}", "spec.singleton: must be true or false"},
 		{"kind: app\nname: web\nspec:", "spec: value is empty: set it or omit the field"},
 		{"kind: app\nname: web\nspec: {template: {memoryBytes: much}}", `spec.template.memoryBytes: "much": not a size`},

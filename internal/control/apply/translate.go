@@ -127,6 +127,9 @@ func (t translator) number(v any, f protoreflect.FieldDescriptor, path string) (
 	if x, ok := v.(float64); ok { // such as 1e9
 		text = strconv.FormatFloat(x, 'f', -1, 64)
 	}
+	if n, err := strconv.ParseInt(text, 10, 64); err == nil && f.Kind() == protoreflect.Int64Kind {
+		return json.Number(strconv.FormatInt(n, 10)), nil
+	}
 	bits := 64
 	if f.Kind() == protoreflect.Uint32Kind {
 		bits = 32
