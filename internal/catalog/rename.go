@@ -16,6 +16,9 @@ func (x *Txn) PutMachine(m, was *argonv1.Machine) *Txn { return replace(x, machi
 // argument "was" is the network's record before the change. See PutMachine.
 func (x *Txn) PutNetwork(n, was *argonv1.Network) *Txn { return replace(x, networks, n, was) }
 
+// PutVolume is like PutNetwork, for a volume.
+func (x *Txn) PutVolume(v, was *argonv1.Volume) *Txn { return replace(x, volumes, v, was) }
+
 func replace[T Record](x *Txn, t descriptor[T], r, was T) *Txn {
 	x.add(r, putting)
 	if x.err != nil {

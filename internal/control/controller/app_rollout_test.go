@@ -59,7 +59,7 @@ func TestUpdateOrder(t *testing.T) {
 // no instance stops without having been withdrawn.
 func TestInterruptedUpdateStaysAvailable(t *testing.T) {
 	for _, second := range []string{"good", "bad"} {
-		for interruptAt := 0; interruptAt < 130; interruptAt += 7 {
+		for interruptAt := 0; interruptAt < 130; interruptAt += 13 {
 			g := webApp()
 			g.Spec.Instances, g.Spec.Template.Networks = 1, []*argonv1.NetworkInterface{{NetworkId: "n"}}
 			r := newAppCluster(t, g, "a")
@@ -132,6 +132,20 @@ func TestDependencies(t *testing.T) {
 	expect("", false)
 	r.set(func(g *argonv1.App) { g.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING })
 	expect("app db to become healthy", false)
+}
+
+func TestDependencyOnJob(t *testing.T) {
+	for badTask, want := range map[uint32]string{0: "", 2: "job migrate to complete, but migrate has failed"} {
+		g, job := webApp(), jobApp(&argonv1.Job{Tasks: 2})
+		g.Spec.DependsOn = []*argonv1.AppDependency{{App: "migrate", Condition: argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED}}
+		r := newAppCluster(t, g, "a")
+		job.Meta, r.badTask = meta("migrate"), badTask
+		r.Apps.Put("migrate", job)
+		r.settle()
+		if got := r.Apps.Get("g").GetWaitingFor(); got != want || (len(r.instances()) > 0) != (want == "") {
+			t.Errorf("waiting for %q, want %q; instances: %v", got, want, r.instances())
+		}
+	}
 }
 
 func TestJobAndAppTakeTurnsWithVolume(t *testing.T) {

@@ -165,7 +165,7 @@ func changeVolumes(ctx context.Context, p *ops.Parts, req ops.RecordRequest, cha
 		for id, v := range all {
 			if !proto.Equal(st.Volumes.Get(id), v) {
 				p.SetChangedBy(ctx, st, v.GetMeta())
-				txn.Put(v)
+				txn.PutVolume(v, st.Volumes.Get(id))
 			}
 		}
 		if target := catalog.Named(&st.Stores, all.of(old).GetMove().GetStore()); target != nil && old.GetMove() == nil {

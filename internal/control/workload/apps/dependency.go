@@ -45,7 +45,10 @@ func satisfies(st *catalog.State, g *argonv1.App, condition argonv1.DependencyCo
 	case argonv1.DependencyCondition_DEPENDENCY_CONDITION_HEALTHY:
 		return running && slices.ContainsFunc(instances, Serving)
 	case argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED:
-		return g.GetRunEnded() != nil && !slices.ContainsFunc(instances, func(m *argonv1.Machine) bool { return TaskState(g, m) != TaskDone })
+		return g.GetRunEnded() != nil && !slices.ContainsFunc(instances, func(m *argonv1.Machine) bool {
+			holdsVolumes := record.Active(m) && len(m.GetSpec().GetVolumeIds()) > 0
+			return TaskState(g, m) != TaskDone || holdsVolumes
+		})
 	}
 	return slices.ContainsFunc(instances, func(m *argonv1.Machine) bool {
 		return running && record.Running(m) || m.GetInstanceOf().GetResult() != nil
@@ -63,16 +66,14 @@ func unavailable(st *catalog.State, g *argonv1.App, condition argonv1.Dependency
 		return "is not a job"
 	case g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
 		return "is stopped"
-	case g.GetRunEnded() != nil && completes:
-		return "has failed"
-	case g.GetRunEnded() != nil:
+	case g.GetRunEnded() != nil && !completes:
 		return "has ended"
 	case len(Slots(st, g)) == 0:
 		return "has no instances"
 	}
 	for m := range st.InstancesOf(g.GetMeta().GetId()) {
 		switch s := m.GetStatus(); {
-		case s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED:
+		case s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED, TaskState(g, m) == TaskFailed:
 			return "has failed"
 		case s.GetUnhealthy() && s.GetReason() != "" && !completes:
 			return "is unhealthy"
