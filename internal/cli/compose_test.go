@@ -23,6 +23,8 @@ const applyStdin = "apply -f - --no-wait"
 func TestComposeKeysConverge(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
+	a.expect("{name: old, services: {a: {image: app, ports: ['9:9']}}}", applyStdin, 0, "app old-a: create")
+	a.expect("{name: old, services: {b: {image: app, ports: ['9:9']}}}", applyStdin, 1, "remove that app first")
 	a.expect(shopProject(""), applyStdin, 0, "app shop-web: create")
 	plain := a.argon("", "get", "app", "shop-web", "-o", "yaml")
 	for _, keys := range []string{
@@ -33,6 +35,7 @@ func TestComposeKeysConverge(t *testing.T) {
 		"ulimits: {memlock: -1}, sysctls: {net.core.somaxconn: 9}, cap_drop: [all], stop_signal: INT, extra_hosts: ['a=::1']",
 		"depends_on: [db], deploy: {mode: global}",
 		"volumes: [/cache]",
+		"scale: 0",
 	} {
 		a.expect(shopProject(keys), applyStdin, 0, "app shop-web: change")
 		a.expect(shopProject(keys), applyStdin, 0, "nothing to change")
@@ -70,6 +73,10 @@ func TestComposeKeepsData(t *testing.T) {
 	a.expect(project, applyStdin, 0, "secret shop-motd-config: create")
 	a.expect(strings.Replace(project, "hunter2", "other", 1), "diff -f -", 1, "value (redacted) → (redacted)")
 	a.expect(shopProject("volumes: [data:/data]"), applyStdin, 1, "the data is in volume shop-data")
+
+	a.argon("", "app", "stop", "shop-web", "--no-wait")
+	a.expect(project, applyStdin, 0, "state stopped → running")
+	a.expect(project+"  spare: {image: app, scale: 0}", applyStdin, 0, "nothing to change")
 
 	const smaller = "{name: shop, services: {web: {image: app}}}"
 	a.expect(smaller, "diff -f -", 1, "app shop-db is no longer part of the Compose project")

@@ -58,6 +58,7 @@ type converter struct {
 type documentKey struct{ requestType, name string }
 
 type document struct {
+	position int
 	// origin is the Compose key or the local file that the document was made from.
 	origin     string
 	request    request
@@ -73,11 +74,7 @@ type request interface {
 func (c *converter) convert() {
 	c.readExtension("", c.project.Extensions, &c.defaults)
 	for _, name := range c.project.ServiceNames() {
-		if config := c.project.Services[name]; config.GetScale() > 0 {
-			c.services = append(c.services, c.newService(config))
-		} else {
-			c.warn("services."+name, "skipped, because it has no replicas")
-		}
+		c.addService(name)
 	}
 	if len(c.services) == 0 {
 		c.fail("services", "no service is enabled")
@@ -92,20 +89,46 @@ func (c *converter) convert() {
 	}
 }
 
+// addService adds a service after its dependencies, so that a job is updated before the services that
+// await it. The loader has rejected cycles.
+func (c *converter) addService(name string) {
+	config, enabled := c.project.Services[name]
+	if !enabled || c.service(name) != nil {
+		return
+	}
+	awaits := map[string]bool{}
+	for _, other := range slices.Sorted(maps.Keys(config.DependsOn)) {
+		if c.addService(other); c.service(other) != nil {
+			maps.Copy(awaits, c.service(other).awaits)
+		}
+		if config.DependsOn[other].Condition == types.ServiceConditionCompletedSuccessfully {
+			awaits[other] = true
+		}
+	}
+	c.services = append(c.services, c.newService(config, awaits))
+}
+
+func (c *converter) service(name string) *service {
+	if i := slices.IndexFunc(c.services, func(s *service) bool { return s.Name == name }); i >= 0 {
+		return c.services[i]
+	}
+	return nil
+}
+
 // add records a document. Adding the same origin again has no effect.
 func (c *converter) add(origin string, r request, d apply.Directives) {
 	key := documentKey{string(proto.MessageName(r)), r.GetName()}
 	if other, ok := c.documents[key]; !ok {
-		c.documents[key] = document{origin, r, d}
+		c.documents[key] = document{len(c.documents), origin, r, d}
 	} else if other.origin != origin && !(d.External && other.directives.External) {
 		c.fail(origin, "has the same name in Argon (%s) as %s: rename one of them", key.name, other.origin)
 	}
 }
 
 func (c *converter) manifest(fileName string) (*argonv1.ManifestFile, error) {
-	file := &argonv1.ManifestFile{Name: fileName + " (converted)", PullPolicies: map[string]argonv1.PullPolicy{}}
+	file := &argonv1.ManifestFile{Name: fileName + apply.ConvertedSuffix, PullPolicies: map[string]argonv1.PullPolicy{}}
 	for _, key := range slices.SortedFunc(maps.Keys(c.documents), func(a, b documentKey) int {
-		return cmp.Or(cmp.Compare(a.requestType, b.requestType), cmp.Compare(a.name, b.name))
+		return cmp.Or(cmp.Compare(a.requestType, b.requestType), cmp.Compare(c.documents[a].position, c.documents[b].position))
 	}) {
 		text, err := apply.Encode(c.documents[key].request, c.documents[key].directives)
 		if err != nil {

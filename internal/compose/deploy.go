@@ -36,6 +36,7 @@ func (s *service) setMode(project *types.Project) {
 	switch mode := s.Deploy.Mode; {
 	case mode != "" && mode != "replicated" && mode != "global" && mode != "replicated-job":
 		s.fail(s.key("deploy.mode"), "%s is not supported (want replicated, global or replicated-job)", mode)
+	case count == 0:
 	case mode == "global":
 		s.spec.Everywhere = true
 	case mode == "replicated-job", s.isAwaited(project, types.ServiceConditionCompletedSuccessfully):

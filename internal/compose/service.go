@@ -26,6 +26,8 @@ type service struct {
 	template  *argonv1.MachineSpec
 	container *argonv1.Container
 	pull      argonv1.PullPolicy
+	// awaits holds the services that complete before this one starts, including indirect dependencies.
+	awaits map[string]bool
 }
 
 // key returns the path of the service, or of a key in it.
@@ -34,9 +36,9 @@ func (s *service) key(keys ...string) string {
 }
 
 // newService translates the keys of a service that need no other resource.
-func (c *converter) newService(config types.ServiceConfig) *service {
+func (c *converter) newService(config types.ServiceConfig, awaits map[string]bool) *service {
 	config.Deploy = cmp.Or(config.Deploy, &types.DeployConfig{})
-	s := &service{report: &c.report, ServiceConfig: config, container: &argonv1.Container{}}
+	s := &service{report: &c.report, ServiceConfig: config, awaits: awaits, container: &argonv1.Container{}}
 	s.template = &argonv1.MachineSpec{Container: s.container}
 	s.spec = &argonv1.AppSpec{Template: s.template}
 	s.app = &argonv1.CreateAppRequest{Name: resourceName(c.project.Name, s.Name), Spec: s.spec, Labels: c.labels(s.key(), s.Labels, s.Deploy.Labels)}

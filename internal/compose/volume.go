@@ -128,6 +128,7 @@ func (c *converter) mountStorage(st storage, mounts []mount) string {
 		c.addVolume(st)
 		for _, m := range mounts {
 			m.attach(st.name, st.noCopy)
+			m.service.awaitDirectly(mounts)
 		}
 		return "volume " + st.name
 	}
@@ -142,6 +143,17 @@ func (c *converter) mountStorage(st storage, mounts []mount) string {
 	return "share " + name
 }
 
+// awaitDirectly makes the jobs that use a volume before s direct dependencies, because an app releases
+// its volume only to those.
+func (s *service) awaitDirectly(mounts []mount) {
+	for _, m := range mounts {
+		job := m.service.app.GetName()
+		if s.awaits[m.service.Name] && !slices.ContainsFunc(s.spec.GetDependsOn(), func(d *argonv1.AppDependency) bool { return d.GetApp() == job }) {
+			s.spec.DependsOn = append(s.spec.DependsOn, &argonv1.AppDependency{App: job, Condition: argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED})
+		}
+	}
+}
+
 func (m mount) attach(volume string, noCopy bool) {
 	m.service.spec.Volumes = append(m.service.spec.Volumes, &argonv1.AppVolume{
 		Name: volume, Path: m.Target, ReadOnly: m.ReadOnly, NoCopy: noCopy || m.Volume.NoCopy, SubPath: m.Volume.Subpath,
@@ -150,12 +162,9 @@ func (m mount) attach(volume string, noCopy bool) {
 
 // usedConcurrently reports whether two instances can have the mounts at the same time.
 func usedConcurrently(mounts []mount) bool {
-	follows := func(a, b *service) bool {
-		return a.DependsOn[b.Name].Condition == types.ServiceConditionCompletedSuccessfully
-	}
 	for i, m := range mounts {
-		if m.service.count() != 1 || slices.ContainsFunc(mounts[:i], func(other mount) bool {
-			return other.service != m.service && !follows(other.service, m.service) && !follows(m.service, other.service)
+		if m.service.count() > 1 || m.service.spec.GetEverywhere() || slices.ContainsFunc(mounts[:i], func(other mount) bool {
+			return other.service != m.service && !other.service.awaits[m.service.Name] && !m.service.awaits[other.service.Name]
 		}) {
 			return true
 		}

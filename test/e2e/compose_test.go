@@ -67,6 +67,14 @@ func TestCompose(t *testing.T) {
 	c.Argon(s, "apply", "-f", dir)
 	page("welcome swordfish " + id)
 
+	// The changed job needs the database's volume, and the old network must release its addresses.
+	file := filepath.Join(dir, "compose.yaml")
+	text, err := os.ReadFile(file)
+	must(t, err)
+	must(t, os.WriteFile(file, []byte(strings.NewReplacer("sleep 2;", "sed -i s/$$/-migrated/ /data/id;", "front", "edge").Replace(string(text))), 0o600))
+	c.Argon(s, "apply", "-f", dir, "--prune", "--yes")
+	page("welcome swordfish " + id + "-migrated")
+
 	c.Argon(s, "delete", "-f", dir)
 	c.ArgonFails(s, "app", "show", "shop-db")
 	c.Argon(s, "apply", "-f", dir)

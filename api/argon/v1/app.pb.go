@@ -568,7 +568,7 @@ type AppSpec struct {
 	UpdateOrder UpdateOrder `protobuf:"varint,31,opt,name=update_order,json=updateOrder,proto3,enum=argon.v1.UpdateOrder" json:"update_order,omitempty"`
 	// The apps in the same project that must be ready before this app starts, at most 64. They need not
 	// exist yet. Dependencies delay the first start, a start after a stop, and each run of a job. They
-	// never delay a failover, an update or scaling. Changing the list replaces no instance.
+	// never delay a failover or scaling. An update waits only for jobs that must complete.
 	DependsOn     []*AppDependency `protobuf:"bytes,32,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

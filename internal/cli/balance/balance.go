@@ -51,8 +51,8 @@ func showCommand(sess *session.Session) *cobra.Command {
 		Use:   "show",
 		Short: "Show server utilization and proposed rebalancing moves",
 		Long: `Shows the utilization of each server and the proposed moves of machines and
-volume replicas. Each move names the column that it improves most, with the values
-before and after the move on both servers. A move can also improve data locality
+volume replicas. Each move names the column that it improves most, with the
+values before and after on both servers. A move can also improve data locality
 or satisfy a placement rule, even if that raises the score. A move that will not
 happen automatically is listed with the reason.
 

@@ -19,8 +19,8 @@ func cloneCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "clone NAME[/SNAPSHOT] NEWNAME",
 		Short: "Clone a volume or one of its snapshots",
-		Long: `Creates a volume with the same contents, size, replica count and store. The clone
-of a volume that is in use is crash-consistent. The clone is usable at once. Its
+		Long: `Creates a volume with the same contents, size, replica count and store. The
+clone of a volume that is in use is crash-consistent. It is usable at once. Its
 data is copied in the background, unless --linked is given.`,
 		Example:           "  argon volume clone db db-test\n  argon volume clone db/monday report --linked",
 		Args:              command.Takes("NAME[/SNAPSHOT]", "NEWNAME"),

@@ -1,8 +1,10 @@
 package apply
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -16,6 +18,26 @@ const (
 	// ComposeVolumeLabel identifies a Compose volume, which can be a volume or a share.
 	ComposeVolumeLabel = "compose.volume"
 )
+
+// ConvertedSuffix ends the name of a generated file, whose line numbers mean nothing to the user.
+const ConvertedSuffix = " (converted)"
+
+// isComposeService reports whether a document was converted from a service. An export of the
+// resulting app has the label too, but not the directive.
+func (d *Document) isComposeService() bool {
+	return d.directives.Replace && labelsOf(d.Request)[ComposeProjectLabel] != ""
+}
+
+// explainComposeConflict corrects the advice for a port or a volume that belongs to a former service.
+// The service has usually been renamed, and another volume would start it without its data.
+func (p *State) explainComposeConflict(desired []*Document, err error) error {
+	for _, orphan := range p.composeOrphans(desired) {
+		if conflict, _, ok := strings.Cut(err.Error(), " "+orphan.String()+": choose another"); ok {
+			return ops.Errorf(ops.ReasonInUse, "%s %s, which is no longer in the Compose file: remove that app first, which keeps its volumes", conflict, orphan)
+		}
+	}
+	return err
+}
 
 // checkComposeOwner keeps a Compose project from taking over another resource with the same name.
 // Storage and networks without an owner are adopted, so that users can prepare them in advance.
@@ -51,9 +73,9 @@ func (p *State) checkComposeStorage(d *Document) error {
 	return nil
 }
 
-// composeOrphans returns a warning for each resource of the documents' Compose projects that the
+// composeOrphans returns the resources of the documents' Compose projects that the
 // documents no longer define.
-func (p *State) composeOrphans(desired []*Document) (warnings []string) {
+func (p *State) composeOrphans(desired []*Document) (orphans []ops.Resource) {
 	projects, declared := map[string]bool{}, map[ops.Resource]bool{}
 	for _, d := range desired {
 		projects[labelsOf(d.Request)[ComposeProjectLabel]], declared[d.Resource] = true, true
@@ -61,11 +83,11 @@ func (p *State) composeOrphans(desired []*Document) (warnings []string) {
 	for key, meta := range p.meta {
 		project := meta.GetLabels()[ComposeProjectLabel]
 		if project != "" && projects[project] && !declared[key] && !slices.Contains(meta.GetInheritedLabels(), ComposeProjectLabel) {
-			warnings = append(warnings, fmt.Sprintf("%s is no longer part of the Compose project %s, and is left unchanged", key, project))
+			orphans = append(orphans, key)
 		}
 	}
-	slices.Sort(warnings)
-	return warnings
+	slices.SortFunc(orphans, func(a, b ops.Resource) int { return cmp.Compare(a.String(), b.String()) })
+	return orphans
 }
 
 // dropBridgedAliases removes the DNS aliases of Compose services in bridged networks, where Argon serves
@@ -76,7 +98,7 @@ func (p *State) dropBridgedAliases(desired []*Document) (warnings []string) {
 		for _, nic := range app.GetSpec().GetTemplate().GetNetworks() {
 			key := resource(catalog.KindNetwork, nic.GetNetworkId())
 			own, _ := p.resources[key].(*argonv1.CreateNetworkRequest) // nil for a shared network, which is bridged
-			if app.GetLabels()[ComposeProjectLabel] != "" && len(nic.GetAliases()) > 0 && p.names[key] != "" && own.GetSpec().GetOverlay() == nil {
+			if d.isComposeService() && len(nic.GetAliases()) > 0 && p.names[key] != "" && own.GetSpec().GetOverlay() == nil {
 				nic.Aliases, warnings = nil, append(warnings, fmt.Sprintf("%s has no DNS name in the bridged %s", d, key))
 			}
 		}

@@ -75,7 +75,9 @@ func Read(file string, data []byte, sizes Sizes) (list []*Document, err error) {
 			err = errors.Join(err, fmt.Errorf("%s: %w", where, failed))
 			continue
 		}
-		d.Where = where
+		if d.Where = where; strings.HasSuffix(file, ConvertedSuffix) {
+			d.Where = strings.TrimSuffix(file, ConvertedSuffix)
+		}
 		list = append(list, d)
 	}
 	return list, err

@@ -70,6 +70,9 @@ func writeApp(ctx context.Context, c Service, s Step, report *argonv1.ApplyRespo
 	}
 	res, err := mutate(ctx, c, c.Apps.SetApp, &argonv1.SetAppRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision})
 	report.Warnings = append(report.Warnings, res.GetWarnings()...)
+	if err == nil && s.isComposeService() && as.GetSpec().GetJob().GetSchedule() == "" { // as "docker compose up" does
+		_, err = mutate(ctx, c, c.Apps.StartApp, &argonv1.StartAppRequest{Name: s.Name})
+	}
 	return err
 }
 

@@ -74,6 +74,9 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			err = errors.Join(err, fmt.Errorf("%s: %s: spec.container.imageId is required", d.Where, d))
 		}
 		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && startsWithoutInstances(d, g.GetSpec()) {
+			if d.isComposeService() { // The app is created when the service gets a replica.
+				continue
+			}
 			err = errors.Join(err, fmt.Errorf("%s: %s: spec.instances: a new app needs at least one instance", d.Where, d))
 		}
 		if have == nil {
@@ -101,6 +104,9 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			default:
 				changes = append(changes, c)
 			}
+		}
+		if d.isComposeService() && p.halted[d.Resource] {
+			changes = append(changes, Change{Field: "state", From: "stopped", To: "running"})
 		}
 		if len(changes) > 0 {
 			unlabel := maps.Clone(labelsOf(have))

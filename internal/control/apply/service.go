@@ -155,11 +155,13 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 		return nil, invalid(err)
 	}
 	if err := c.dryRun(ctx, now, steps); err != nil {
-		return nil, err
+		return nil, now.explainComposeConflict(desired, err)
 	}
 	res := &argonv1.PlanApplyResponse{Warnings: slices.Concat(stale, unnamed, now.ignoredFields(desired))}
 	for _, d := range desired {
-		res.Resources = append(res.Resources, d.ref())
+		if now.names[d.Resource] != "" || slices.ContainsFunc(steps, func(s Step) bool { return s.Document == d }) {
+			res.Resources = append(res.Resources, d.ref())
+		}
 	}
 	for _, s := range steps {
 		res.Steps = append(res.Steps, now.describe(s))
@@ -170,7 +172,9 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 	}
 	res.Removals, res.Warnings = removals, append(res.Warnings, kept...)
 	if len(scope.selector) == 0 {
-		res.Warnings = append(res.Warnings, now.composeOrphans(desired)...)
+		for _, orphan := range now.composeOrphans(desired) {
+			res.Warnings = append(res.Warnings, fmt.Sprintf("%s is no longer part of the Compose project, and is left unchanged", orphan))
+		}
 	}
 	return res, nil
 }

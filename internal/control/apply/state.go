@@ -40,6 +40,8 @@ type State struct {
 	volumes map[string]*argonv1.Volume
 	// running holds the workloads that cannot be removed without force.
 	running map[ops.Resource]bool
+	// halted holds the apps that are stopped, and the jobs whose last run has failed.
+	halted map[ops.Resource]bool
 }
 
 func newState() *State {
@@ -51,6 +53,7 @@ func newState() *State {
 		shareVolumes: map[string]bool{},
 		volumes:      map[string]*argonv1.Volume{},
 		running:      map[ops.Resource]bool{},
+		halted:       map[ops.Resource]bool{},
 	}
 }
 
@@ -176,6 +179,7 @@ func (p *State) readApps(ctx context.Context, c Service) error {
 		}
 		finished := g.GetRunEnded() != nil && g.GetSpec().GetJob().GetSchedule() == ""
 		p.running[resource(catalog.KindApp, g.GetMeta().GetName())] = g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !finished
+		p.halted[resource(catalog.KindApp, g.GetMeta().GetName())] = g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_STOPPED || finished && v.GetFailed() > 0
 		p.add(catalog.KindApp, g.GetMeta(), &argonv1.CreateAppRequest{Name: g.GetMeta().GetName(), Spec: g.GetSpec(), Labels: g.GetMeta().GetLabels(), DeletionProtection: g.GetMeta().GetDeletionProtection()})
 		for _, m := range v.GetInstances() { // firewall rules and floating IPs refer to instances as machines
 			p.refer(catalog.KindMachine, m.GetMachine().GetMeta(), m.GetMachine().GetMeta().GetName())

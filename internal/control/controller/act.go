@@ -135,7 +135,11 @@ func (o Options) commit(ctx context.Context, actions ...Action) error {
 			txn.Create(rec)
 		}
 		for _, rec := range a.Put {
-			txn.Put(rec)
+			if m, ok := rec.(*argonv1.Machine); ok && a.replaced != nil && m.GetMeta().GetId() == a.replaced.GetMeta().GetId() {
+				txn.PutMachine(m, a.replaced)
+			} else {
+				txn.Put(rec)
+			}
 		}
 		for _, rec := range a.Delete {
 			txn.Delete(rec)

@@ -48,7 +48,7 @@ func (p *Planner) app(g *argonv1.App) {
 	}
 	if g.GetSpec().GetJob() != nil {
 		p.job(g, instances)
-	} else if !p.waitsForDependencies(g, instances) {
+	} else if !p.waitsForDependencies(g, instances) && !p.yieldsVolumes(g, instances) {
 		p.service(g, instances)
 	}
 }
@@ -68,6 +68,10 @@ func (p *Planner) service(g *argonv1.App, instances map[uint32]*argonv1.Machine)
 		default:
 			current = append(current, p.syncInstance(g, m))
 		}
+	}
+	if what := apps.UpdateWaitsFor(p.st, g); what != "" && g.GetUpdating() && g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		p.recordWait(g, what)
+		return
 	}
 	surge, watched := p.surge(g, current, instances[apps.SurgeNumber(g.GetSpec())]), current
 	if surge.instance != nil {
@@ -95,16 +99,41 @@ func (p *Planner) waitsForDependencies(g *argonv1.App, instances map[uint32]*arg
 		return false
 	}
 	what := apps.WaitingFor(p.st, g)
-	if what == "" {
+	if what != "" {
+		p.recordWait(g, what)
+	}
+	return what != ""
+}
+
+// yieldsVolumes stops an app while a job that it awaits needs one of its volumes, and reports whether
+// that is the case. The app then waits for the job as it does before any start.
+func (p *Planner) yieldsVolumes(g *argonv1.App, instances map[uint32]*argonv1.Machine) bool {
+	jobs := apps.VolumeSharingJobs(p.st, g)
+	if len(jobs) > 0 {
+		p.wait() // A change of the job does not cause this app to be planned.
+	}
+	if !slices.ContainsFunc(jobs, func(job *argonv1.App) bool {
+		return job.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && job.GetRun() > 0 && job.GetRunEnded() == nil
+	}) {
 		return false
 	}
+	for _, m := range instances {
+		if record.ToRun(m) {
+			next := proto.CloneOf(m)
+			next.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
+			p.putMachine(m, next, "stops for a job that needs its volume")
+		}
+	}
+	return true
+}
+
+func (p *Planner) recordWait(g *argonv1.App, what string) {
 	p.wait()
 	if what != g.GetWaitingFor() {
 		next := proto.CloneOf(g)
 		next.WaitingFor, next.Problem = what, ""
 		p.putApp(g, next, argonv1.Severity_SEVERITY_INFO, "app-waiting", "waiting for "+what)
 	}
-	return true
 }
 
 // createInstance plans the creation of an instance record and its missing volumes. On failure it

@@ -108,6 +108,7 @@ func (p *Planner) reclaimVolumes(g *argonv1.App, m *argonv1.Machine) (problem st
 // updateInstance returned, which holds the changes to the instance's volumes. putInstance adds m to
 // that Action, so that the instance and its volumes are committed in one transaction.
 func (p *Planner) putInstance(a Action, m *argonv1.Machine, what string, events ...*argonv1.Event) {
+	a.replaced = p.st.Machines.Get(m.GetMeta().GetId())
 	p.ledger.PutMachine(m)
 	a.Why = fmt.Sprintf("%s %s %s", record.Noun(m), m.GetMeta().GetName(), what)
 	a.Put, a.Events = append(a.Put, m), events

@@ -79,7 +79,7 @@ func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Ma
 	job, runs := g.GetSpec().GetJob(), g.GetRun() > 0 && g.GetRunEnded() == nil
 	next := proto.CloneOf(g)
 	if job.GetSchedule() == "" {
-		if g.GetRun() > 0 {
+		if g.GetRun() > 0 && !p.needsRerun(g) {
 			return false
 		}
 	} else {
@@ -113,6 +113,15 @@ func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Ma
 	next.RunStarted, next.RunEnded = timestamppb.New(p.now), nil
 	p.putApp(g, next, argonv1.Severity_SEVERITY_INFO, "app-started", fmt.Sprintf("run %d started", next.GetRun()))
 	return true
+}
+
+// needsRerun reports whether another app awaits a job that has changed since its last run.
+func (p *Planner) needsRerun(g *argonv1.App) bool {
+	if !apps.RunIsOutdated(p.st, g) {
+		return false
+	}
+	p.wait() // A dependent may be created later.
+	return apps.IsAwaited(p.st, g)
 }
 
 func values(m map[uint32]*argonv1.Machine) []*argonv1.Machine {

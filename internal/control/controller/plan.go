@@ -36,6 +36,8 @@ type Action struct {
 
 	// subject is the record for which the action was planned.
 	subject catalog.Ref
+	// replaced is the former record of an instance in Put whose addresses may have changed.
+	replaced *argonv1.Machine
 	// lostServers holds the servers that must still be lost when the action is committed.
 	lostServers lostServers
 }

@@ -14,7 +14,7 @@ import (
 func WaitingFor(st *catalog.State, g *argonv1.App) string {
 	for _, d := range g.GetSpec().GetDependsOn() {
 		other := catalog.NamedIn(&st.Apps, g.GetMeta().GetProject(), d.GetApp())
-		if other != nil && satisfies(st, other, d.GetCondition()) {
+		if other != nil && satisfies(st, other, d.GetCondition()) && !(d.GetCondition() == completed && RunIsOutdated(st, other)) {
 			continue
 		}
 		switch why := unavailable(st, other, d.GetCondition()); {

@@ -1,0 +1,66 @@
+package apps
+
+import (
+	"iter"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// This file covers the jobs whose completion another app awaits, such as schema migrations.
+
+const completed = argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED
+
+// awaitedJobs yields the existing jobs that an app awaits, each with its dependency.
+func awaitedJobs(st *catalog.State, g *argonv1.App) iter.Seq2[*argonv1.App, *argonv1.AppDependency] {
+	return func(yield func(*argonv1.App, *argonv1.AppDependency) bool) {
+		for _, d := range g.GetSpec().GetDependsOn() {
+			job := catalog.NamedIn(&st.Apps, g.GetMeta().GetProject(), d.GetApp())
+			if d.GetCondition() == completed && job.GetSpec().GetJob() != nil && !yield(job, d) {
+				return
+			}
+		}
+	}
+}
+
+// IsAwaited reports whether any app awaits the completion of a job.
+func IsAwaited(st *catalog.State, job *argonv1.App) bool {
+	for g := range st.InProjectOf(job).Apps.InProject() {
+		for awaited := range awaitedJobs(st, g) {
+			if awaited.GetMeta().GetId() == job.GetMeta().GetId() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// RunIsOutdated reports whether a job without a schedule has ended a run of an earlier revision.
+func RunIsOutdated(st *catalog.State, job *argonv1.App) bool {
+	return job.GetRunEnded() != nil && job.GetSpec().GetJob().GetSchedule() == "" &&
+		slices.ContainsFunc(slices.Collect(st.InstancesOf(job.GetMeta().GetId())), func(m *argonv1.Machine) bool {
+			return m.GetInstanceOf().GetRun() == job.GetRun() && m.GetInstanceOf().GetRevision() != job.GetRevision()
+		})
+}
+
+// UpdateWaitsFor is like [WaitingFor], but considers only the dependencies that delay an update.
+func UpdateWaitsFor(st *catalog.State, g *argonv1.App) string {
+	spec := &argonv1.AppSpec{}
+	for _, d := range awaitedJobs(st, g) {
+		spec.DependsOn = append(spec.DependsOn, d)
+	}
+	return WaitingFor(st, &argonv1.App{Meta: g.GetMeta(), Spec: spec})
+}
+
+// VolumeSharingJobs returns the jobs that an app awaits and that mount one of its volumes.
+func VolumeSharingJobs(st *catalog.State, g *argonv1.App) (jobs []*argonv1.App) {
+	for job := range awaitedJobs(st, g) {
+		if MayShareVolumes(job, g) && slices.ContainsFunc(job.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
+			return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(own *argonv1.AppVolume) bool { return own.GetName() == v.GetName() })
+		}) {
+			jobs = append(jobs, job)
+		}
+	}
+	return jobs
+}
