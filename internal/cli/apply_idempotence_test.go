@@ -67,6 +67,7 @@ var minimalMessages = map[protoreflect.Name]string{
 	"BgpPeer":          `{address: 192.0.2.1, as: 64512, ownAs: 64513}`,
 	"NetworkInterface": `{networkId: default}`,
 	"PortRange":        `{first: 1}`,
+	"AppDependency":    `{app: other}`,
 	"AppVolume":        `{name: new, path: /data}`,
 	"PublishedPort":    `{clusterPort: 8080, guestPort: 80}`,
 	"RoleBinding":      `{role: viewer, project: default}`,

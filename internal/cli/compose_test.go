@@ -3,6 +3,10 @@ package cli
 import (
 	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // shopProject returns a Compose project whose service "web" has the given keys.
@@ -77,6 +81,14 @@ func TestComposeKeepsData(t *testing.T) {
 	a.argon("", "app", "stop", "shop-web", "--no-wait")
 	a.expect(project, applyStdin, 0, "state stopped → running")
 	a.expect(project+"  spare: {image: app, scale: 0}", applyStdin, 0, "nothing to change")
+
+	changed := strings.Replace(project, "hunter2", "other", 1)
+	a.expect(changed, applyStdin, 0, "secret shop-motd-config: change")
+	web := proto.CloneOf(catalog.Named(&a.state().Apps, "shop-web"))
+	web.Spec.Template.Container.Secrets[0].Version = 1 // as after an automatic rollback
+	a.must(a.store.Txn().Put(web).Commit(t.Context()))
+	a.expect(changed, applyStdin, 0, "version of secret shop-motd-config 1 → 2")
+	a.expect(changed, applyStdin, 0, "nothing to change")
 
 	const smaller = "{name: shop, services: {web: {image: app}}}"
 	a.expect(smaller, "diff -f -", 1, "app shop-db is no longer part of the Compose project")

@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/dustin/go-humanize"
@@ -39,6 +40,8 @@ type localFile struct {
 	executable bool
 }
 
+func (f localFile) isBinary() bool { return !utf8.Valid(f.content) || slices.Contains(f.content, 0) }
+
 // mountLocalPath translates all bind mounts of one path.
 func (c *converter) mountLocalPath(mounts []mount) {
 	m := mounts[0]
@@ -61,6 +64,8 @@ func (c *converter) mountLocalPath(mounts []mount) {
 		c.fail(key, "%s %v: add the files to the image, or use a named volume and copy them into it", name, err)
 	case err != nil && !missing:
 		c.fail(key, "%v", err)
+	case writable && !m.isSourceCode() && !strings.HasPrefix(m.Target, "/etc/") && slices.ContainsFunc(files, localFile.isBinary):
+		c.fail(key, "%s appears to hold data, which the service could not update: copy it into a named volume, or add :ro", name)
 	default:
 		if len(files) > 0 {
 			c.warnIfOutside(key, m.Source)
@@ -69,7 +74,7 @@ func (c *converter) mountLocalPath(mounts []mount) {
 		if len(files) == 0 || files[0].name != "." {
 			c.mountDirectory(name, writable, len(files), mounts)
 		} else if writable {
-			c.warn(key, "%s is mounted as a read-only copy", name)
+			c.warn(key, "%s is mounted as a read-only copy, so writes to it will fail", name)
 		}
 	}
 }
@@ -95,7 +100,7 @@ func (c *converter) mountDirectory(name string, writable bool, files int, mounts
 	volume := hashedName(c.project.Name+"_"+filepath.Base(name), c.project.Name+" "+name)
 	replacement := c.mountStorage(storage{origin: name, name: volume, noCopy: files > 0}, mounts)
 	if files > 0 {
-		replacement += ", with read-only copies of " + english.Plural(files, "local file", "")
+		replacement += ", with read-only copies of " + english.Plural(files, "local file", "") + " to which writes will fail: add :ro if the service only reads them"
 	}
 	c.warn(mounts[0].key(), "%s is replaced by the %s", name, replacement)
 }

@@ -28,13 +28,14 @@ func TestMain(m *testing.M) {
 }
 
 var projectFiles = fstest.MapFS{
-	".env":          {Data: []byte("TAG=7\nTOKEN=abc")},
-	"app.env":       {Data: []byte("A=file\nB=file")},
-	"base.yaml":     {Data: []byte("services: {base: {image: base, user: www, volumes: [./state:/state]}}")},
-	"conf/run.sh":   {Data: []byte("#!/bin/sh"), Mode: 0o755},
-	"src/large":     {Data: make([]byte, 100<<10)},
-	"links/passwd":  {Data: []byte("/etc/passwd"), Mode: fs.ModeSymlink},
-	"data/.gitkeep": {},
+	".env":           {Data: []byte("TAG=7\nTOKEN=abc")},
+	"app.env":        {Data: []byte("A=file\nB=file")},
+	"base.yaml":      {Data: []byte("services: {base: {image: base, user: www, volumes: [./state:/state]}}")},
+	"conf/run.sh":    {Data: []byte("#!/bin/sh"), Mode: 0o755},
+	"src/large":      {Data: make([]byte, 100<<10)},
+	"links/passwd":   {Data: []byte("/etc/passwd"), Mode: fs.ModeSymlink},
+	"redis/dump.rdb": {Data: []byte("REDIS\x00")},
+	"data/.gitkeep":  {},
 }
 
 // convert converts a Compose file in a directory named My_Shop that holds projectFiles.
@@ -81,6 +82,7 @@ func TestConvert(t *testing.T) {
 		{"read-only directory", web("volumes: ['./conf:/etc/app:ro']"), `path: /etc/app/run.sh mode: "0555" tmpfs: - path: /etc/app`, ""},
 		{"writable directory", web("volumes: ['./conf:/etc/app']"), `path: /etc/app noCopy: true`, "read-only copies of 1 local file"},
 		{"data directory", web("volumes: ['./data:/data']"), `imageId: app volumes: - name: my-shop-data-\w+ path: /data labels`, "replaced by the volume"},
+		{"built image", web("") + "  api: {build: src}", `imageId: my_shop-api:latest`, "does not build"},
 		{"source code", web("build: src, volumes: ['./src:/src']"), `imageId: app labels`, "./src is not mounted"},
 		{"secret", web("secrets: [{source: s, target: t, uid: '5', mode: 0440}]") + "secrets: {s: {environment: TOKEN}}", `path: /run/secrets/t uid: 5 mode: "0440" .*YWJj`, ""},
 		{"file outside the project", web("secrets: [s]") + "secrets: {s: {file: links/passwd}}", ``, "/etc/passwd is copied"},
@@ -112,6 +114,7 @@ func TestConvert(t *testing.T) {
 
 func TestConvertErrors(t *testing.T) {
 	for text, want := range map[string]string{
+		web("volumes: [./redis:/data]"):                                       "appears to hold data",
 		web("network_mode: host"):                                             "host is not supported",
 		web("volumes: ['/var/run/docker.sock:/s']"):                           "belongs to the host",
 		web("volumes: ['./typo.conf:/etc/app.conf']"):                         "./typo.conf does not exist",

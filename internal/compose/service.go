@@ -57,9 +57,9 @@ func (c *converter) newService(config types.ServiceConfig, awaits map[string]boo
 }
 
 func (s *service) setImage(project string) {
-	s.container.ImageId = cmp.Or(s.Image, project+"-"+strings.ToLower(s.Name)) // the name that "docker compose build" uses
+	s.container.ImageId = cmp.Or(s.Image, project+"-"+strings.ToLower(s.Name)+":latest") // the name that "docker compose build" uses
 	if s.Build != nil {
-		s.warn(s.key("build"), "Argon does not build images, and uses the prebuilt image %s", s.container.GetImageId())
+		s.warn(s.key("build"), "Argon does not build images: push or import the image %s", s.container.GetImageId())
 	}
 	switch policy := s.PullPolicy; {
 	case s.Image == "", policy == types.PullPolicyNever, policy == types.PullPolicyBuild:

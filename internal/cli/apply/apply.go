@@ -24,8 +24,9 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	var yes confirm.Flag
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
-		Use:   "apply -f FILE|DIR|-",
-		Short: "Create and update resources from YAML or Compose files",
+		SuggestFor: []string{"compose"},
+		Use:        "apply -f FILE|DIR|-",
+		Short:      "Create and update resources from YAML or Compose files",
 		Long: `Creates the resources that YAML files describe, and updates those that differ.
 Applying the same files again changes nothing.
 

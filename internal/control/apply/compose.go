@@ -67,7 +67,7 @@ func (p *State) checkComposeStorage(d *Document) error {
 		case key.Kind == kindShare:
 			return fmt.Errorf("the data is in %s: to keep using the share, set x-argon.shared to true for the volume", key)
 		default:
-			return fmt.Errorf("the data is in %s, which only one instance can mount: create the share and copy the data first", key)
+			return fmt.Errorf("the data is in %s, which only one instance can mount: create the share and copy the data first, or add :ro to a bind mount", key)
 		}
 	}
 	return nil
@@ -104,4 +104,21 @@ func (p *State) dropBridgedAliases(desired []*Document) (warnings []string) {
 		}
 	}
 	return warnings
+}
+
+// composeStateChanges returns the reasons to update an existing Compose service whose spec may be
+// unchanged: it is not running, or a rollback has left it with an old version of a config.
+func (p *State) composeStateChanges(d *Document) (changes []Change) {
+	if !d.isComposeService() {
+		return nil
+	}
+	if p.halted[d.Resource] {
+		changes = append(changes, Change{Field: "state", From: "stopped", To: "running"})
+	}
+	for _, use := range p.resources[d.Resource].(*argonv1.CreateAppRequest).GetSpec().GetTemplate().GetContainer().GetSecrets() {
+		if latest := p.secretVersions[use.GetName()]; use.GetVersion() < latest {
+			changes = append(changes, Change{Field: "version of secret " + use.GetName(), From: fmt.Sprint(use.GetVersion()), To: fmt.Sprint(latest)})
+		}
+	}
+	return changes
 }

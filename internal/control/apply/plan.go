@@ -105,9 +105,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 				changes = append(changes, c)
 			}
 		}
-		if d.isComposeService() && p.halted[d.Resource] {
-			changes = append(changes, Change{Field: "state", From: "stopped", To: "running"})
-		}
+		changes = append(changes, p.composeStateChanges(d)...)
 		if len(changes) > 0 {
 			unlabel := maps.Clone(labelsOf(have))
 			d.Merge(have)

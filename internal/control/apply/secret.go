@@ -20,6 +20,7 @@ func (p *State) readSecrets(ctx context.Context, c Service) error {
 	}
 	for s := range st.Secrets.InProject() {
 		if meta := s.GetMeta(); s.GetRegistry() == nil && cephrecord.StoreWithKey(st, meta.GetName()) == nil {
+			p.secretVersions[meta.GetName()] = secret.Latest(s)
 			p.add(catalog.KindSecret, meta, &argonv1.SetSecretRequest{Name: meta.GetName(), Labels: maps.Clone(meta.GetLabels())})
 		}
 	}

@@ -40,20 +40,23 @@ type State struct {
 	volumes map[string]*argonv1.Volume
 	// running holds the workloads that cannot be removed without force.
 	running map[ops.Resource]bool
+	// secretVersions holds the latest version of each secret, by name.
+	secretVersions map[string]uint32
 	// halted holds the apps that are stopped, and the jobs whose last run has failed.
 	halted map[ops.Resource]bool
 }
 
 func newState() *State {
 	return &State{
-		resources:    map[ops.Resource]proto.Message{},
-		meta:         map[ops.Resource]*argonv1.Meta{},
-		names:        map[ops.Resource]string{},
-		auxiliary:    map[string]bool{},
-		shareVolumes: map[string]bool{},
-		volumes:      map[string]*argonv1.Volume{},
-		running:      map[ops.Resource]bool{},
-		halted:       map[ops.Resource]bool{},
+		resources:      map[ops.Resource]proto.Message{},
+		meta:           map[ops.Resource]*argonv1.Meta{},
+		names:          map[ops.Resource]string{},
+		auxiliary:      map[string]bool{},
+		shareVolumes:   map[string]bool{},
+		volumes:        map[string]*argonv1.Volume{},
+		running:        map[ops.Resource]bool{},
+		secretVersions: map[string]uint32{},
+		halted:         map[ops.Resource]bool{},
 	}
 }
 
