@@ -271,7 +271,7 @@ func (a *applyTester) document(kind, base string, path fieldPath, value string) 
 	}
 	last := path[len(path)-1]
 	at[last.JSONName()] = parse(value)
-	if last.FullName() == "argon.v1.HealthCheck.http_path" || last.FullName() == "argon.v1.HealthCheck.interval" {
+	if last.Parent().Name() == "HealthCheck" && !slices.Contains([]protoreflect.Name{"port", "command", "disabled"}, last.Name()) {
 		at["port"] = 80
 	}
 	text, err := json.Marshal(root)

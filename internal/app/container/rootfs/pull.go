@@ -135,7 +135,7 @@ func (t tlsOnly) RoundTrip(req *http.Request) (*http.Response, error) {
 	if req.Body != nil {
 		_ = req.Body.Close()
 	}
-	return nil, errors.New("plain HTTP is not enabled for this registry")
+	return nil, errors.New("the registry must use HTTPS, with a CA that the servers or its login trust")
 }
 
 // registryError makes a refusal of the credentials match image.ErrUnauthorized.

@@ -189,7 +189,12 @@ export function ComposeProjects() {
       rows={composeProjects()}
       actions={[loadProject]}
       menu={(p) => [removeProject(p)]}
-      columns={[col.text("Name", (p) => p.name), col.project(), col.tags("Apps", (p) => p.apps), col.tags("Storage", (p) => p.storage)]}
+      columns={[
+        col.text("Name", (p) => p.name),
+        col.project(),
+        col.tags("Apps", (p) => p.apps),
+        col.tags("Storage", (p) => p.storage),
+      ]}
     />
   );
 }
