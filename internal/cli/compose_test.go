@@ -86,7 +86,7 @@ func TestComposeKeepsData(t *testing.T) {
 	a.expect(changed, applyStdin, 0, "secret shop-motd-config: change")
 	web := proto.CloneOf(catalog.Named(&a.state().Apps, "shop-web"))
 	web.Spec.Template.Container.Secrets[0].Version = 1 // as after an automatic rollback
-	a.must(a.store.Txn().Put(web).Commit(t.Context()))
+	a.must(a.parts.Store.Txn().Put(web).Commit(t.Context()))
 	a.expect(changed, applyStdin, 0, "version of secret shop-motd-config 1 → 2")
 	a.expect(changed, applyStdin, 0, "nothing to change")
 

@@ -18,7 +18,7 @@ func TestRunOptions(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 1, Netns: true})
 	s := c.S(1)
 	for name, value := range map[string]string{"script": "#!/bin/sh\necho ran\n", "empty": ""} {
-		_, err := client.Call(t.Context(), c.API(s).Secrets.SetSecret, &argonv1.SetSecretRequest{Name: name, Value: []byte(value)})
+		_, err := client.Call(t.Context(), c.API(s).Secrets.SetSecret, &argonv1.SetSecretRequest{Name: name, Value: []byte(value), AllowEmpty: true})
 		must(t, err)
 	}
 	image := parityCase{name: "idle", script: "cat"}.archive(t, parityBase(t))

@@ -23,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/history"
+	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
@@ -67,6 +68,15 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 	s.Add(Usage{ServerID: "S", State: state, Read: func(context.Context) (map[string]history.Counters, error) {
 		return map[string]history.Counters{"S": {MemoryBytes: 9}, "C": {CPUSeconds: 1.5}}, nil
 	}})
+	const mac = "52:54:00:00:00:01"
+	router := catalog.NewState()
+	router.Machines.Put("R", &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: "R", Name: "router"}, Assignment: &argonv1.Assignment{ServerId: "S"},
+		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{Mac: mac}}},
+	})
+	s.Add(Spoofing{ServerID: "S", State: router.Relink, Read: func() (map[string]uint64, error) {
+		return map[string]uint64{layout.TapName("R", mac): 6}, nil
+	}})
 	t.Cleanup(s.RegisterLeader(func() int { return 4 }, func() map[string]int { return map[string]int{"data": 2} }))
 	return s, served, st
 }
@@ -105,6 +115,7 @@ func TestExportedMetrics(t *testing.T) {
 		`argon_lease_lapses_total 1`,
 		`argon_lease_lapse_guests_total{outcome="resumed"} 2`,
 		`argon_guests_frozen 3`,
+		`argon_workload_spoofed_packets_total{mac="52:54:00:00:00:01",project="default",workload="router"} 6`,
 		`argon_volume_request_duration_seconds_bucket{op="write",project="default",volume="db",le="0.001"} 0`,
 		`argon_volume_request_duration_seconds_bucket{op="write",project="default",volume="db",le="0.005"} 1`,
 		`argon_volume_request_duration_seconds_count{op="flush",project="default",volume="db"} 0`,

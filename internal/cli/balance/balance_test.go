@@ -19,12 +19,12 @@ func TestPrintBalance(t *testing.T) {
 		Servers: []*argonv1.BalanceServer{{ServerName: "s1", Cpus: 0.5, Memory: 0.25, Disk: 0.1}},
 		Moves: []*argonv1.BalanceMove{
 			{ImageName: "tiny", FromServerName: "s1", ToServerName: "s2", InProgress: true},
-			{VolumeName: "data", FromServerName: "s1", ToServerName: "s2", Gain: 20, Bytes: 1 << 30},
+			{VolumeName: "data", FromServerName: "s1", ToServerName: "s2", Improves: "disk", FromBefore: 0.4, FromAfter: 0.3, ToAfter: 0.1, Bytes: 1 << 30},
 			{MachineName: "db", FromServerName: "s1", ToServerName: "s2", Gain: 7, SkipReason: "it is pinned"},
 		},
 	})
 	for _, want := range []string{
-		`s1 +50 % +25 % +10 %`, `score 30.0, 12.5 after`, `image tiny .* in progress`, `volume data +s1 +s2 +20 % +1.0 GiB +automatic\n`,
+		`s1 +50 % +25 % .* 10 %`, `score 30.0, 12.5 after`, `image tiny .* in progress`, `volume data +s1 +s2 +disk used +40 → 30 % +0 → 10 % +1.0 GiB +automatic\n`,
 		`machine db .* it is pinned`, `about 1m.* left`, `rebalancing is blocked: server s3 is lost`,
 	} {
 		if err != nil || !regexp.MustCompile(want).MatchString(out.String()) {
