@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/image"
@@ -74,14 +75,17 @@ func startAPIServer(t *testing.T) *apiServer {
 	t.Helper()
 	s, log := &apiServer{t: t}, slog.New(slog.DiscardHandler)
 	_, etcd := catalogtest.StartEtcd(t)
-	store, err := catalog.Create(t.Context(), etcd, &argonv1.Cluster{Id: "C", Name: "test"})
+	keys := &secret.Keys{Dir: t.TempDir(), Fetch: func(context.Context, string) ([]byte, error) { return nil, secret.ErrNoKey }}
+	keyID, err := keys.Generate()
+	s.must(err)
+	store, err := catalog.Create(t.Context(), etcd, &argonv1.Cluster{Id: "C", Name: "test", SecretKeyId: keyID})
 	s.must(err)
 	view := catalog.NewView(store, log)
 	images, err := image.NewStore(image.Options{Dir: filepath.Join(t.TempDir(), "images"), Log: log})
 	s.must(err)
 	s.parts = &ops.Parts{
 		ServerID: "s1", Store: store, View: view, Ledgers: placement.NewLedgers(view), Images: images, Now: time.Now, Log: log,
-		Lost: func() map[string]time.Time { return nil }, Peers: unreachablePeers{},
+		Lost: func() map[string]time.Time { return nil }, Peers: unreachablePeers{}, Secrets: keys,
 	}
 	s.dir, err = os.MkdirTemp("", "argon") // short enough for a socket's path
 	s.must(err)

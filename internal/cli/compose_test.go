@@ -96,7 +96,7 @@ func TestComposeKeepsData(t *testing.T) {
 	a.expect(project, "delete -f - --dry-run", 0, "app shop-web: remove\napp shop-db: remove\nsecret shop-motd-config: remove\nnetwork shop-default: remove\n")
 	a.expect(project, "delete -f - --volumes", 1, "not confirmed")
 	a.expect(project, "delete -f - --name other", 0, "nothing to remove")
-	a.expect("{kind: secret, name: key}", "delete -f -", 0, "nothing to remove")
+	a.expect("{kind: secret, name: shop-motd-config}", "delete -f -", 0, "nothing to remove")
 	a.expect("{kind: volume, name: data}", "delete -f -", 0, "volume data is kept, because it holds data")
 	a.expect("{kind: volume, name: data, external: true}", "delete -f - --volumes --yes", 0, "nothing to remove")
 }

@@ -33,7 +33,12 @@ kept. Removing data or a machine requires confirmation.`,
 		Example: `  argon delete -f compose.yaml
   argon delete -f compose.yaml --volumes
   argon delete --selector compose.project=shop`,
-		Args: command.NoArgs,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				return command.Usagef(cmd, "to remove a resource by name, use a command such as `argon machine rm` or `argon app rm`")
+			}
+			return nil
+		},
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
 			if (len(from.paths) == 0) == (len(selector) == 0) {
 				return command.Usagef(cmd, "specify either -f FILE or --selector KEY=VALUE")

@@ -42,7 +42,7 @@ func TestContainerCapabilities(t *testing.T) {
 	}{
 		{"SYS_PTRACE SYS_ADMIN", nil, true},
 		{"SYS_ADMIN", []*argonv1.ShareMount{{Name: "home"}}, false},
-		{"SYS_PTRACE SYS_PTRACE", nil, false},
+		{"SYS_PTRACE SYS_PTRACE", nil, true}, // as in Docker
 		{"SYS_MODULE", nil, false},
 		{"ALL", nil, false},
 	} {

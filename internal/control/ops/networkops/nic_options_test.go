@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
 )
@@ -73,9 +74,13 @@ func TestFreeSubnetAvoidsRoutes(t *testing.T) {
 		"10.0.0.0/8 172.16.0.0/12 10.128.0.0/16": "10.129.0.0/16",
 	} {
 		st := catalog.NewState()
-		st.Servers.Put("a", &argonv1.Server{HostRoutes: strings.Fields(routes)})
+		st.Servers.Put("a", &argonv1.Server{HostRoutes: strings.Fields(routes), Roles: record.AllRoles()})
 		if got, err := freeSubnet(st, nil); err != nil || got.String() != want {
 			t.Errorf("routes %s: got %s, %v; want %s", routes, got, err, want)
+		}
+		st.Servers.Put("confined", &argonv1.Server{HostRoutes: []string{"10.128.0.0/10", "10.192.0.0/10", "172.24.0.0/13"}})
+		if _, err := freeSubnet(st, nil); err != nil {
+			t.Errorf("a confined server's routes leave no subnet: %v", err)
 		}
 	}
 }
