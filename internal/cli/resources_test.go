@@ -85,7 +85,7 @@ func TestGetAndDiff(t *testing.T) {
 	a.expect("", "get volume data -o yaml", 0, "---\nkind: volume\nname: data\nsizeBytes: 8MiB\n")
 	a.expect("", "get machine -o json", 0, `"name": "target"`)
 	a.expect("", "get machine nothing", 1, "nothing")
-	a.expect("", "get secret key -o yaml", 1, "unknown kind")
+	a.expect("", "get image debian -o yaml", 1, "unknown kind")
 	if got := a.argon("", "get", "all", "-l", "key=value"); strings.Count(got, "\n") != 2 || !strings.Contains(got, "target") {
 		t.Errorf("the selector lists\n%s", got)
 	}
@@ -248,7 +248,7 @@ func TestPrune(t *testing.T) {
 	}
 
 	a.expect(fresh, prune+" --yes --force", 0, "snapshot old/monday")
-	if got, want := strings.Join(names(), " "), "default office data fresh other used-1 files target web"; got != want {
+	if got, want := strings.Join(names(), " "), "default office sample data fresh other used-1 files target web"; got != want {
 		t.Errorf("got resources %q, want %q", got, want)
 	}
 }

@@ -149,9 +149,9 @@ type ganesha struct {
 
 // startGanesha starts Ganesha with the configuration at configPath. The caller must call kill.
 func startGanesha(output io.Writer) (*ganesha, error) {
-	// Ganesha finds the exported file system through /etc/mtab. It tests for open file description
-	// locks in /tmp, and does not use them if the test cannot run.
-	if err := errors.Join(os.Symlink("/proc/self/mounts", "/etc/mtab"), os.MkdirAll("/tmp", 0o700), os.MkdirAll("/var/run/ganesha", 0o700)); err != nil {
+	// Ganesha finds the exported file system through /etc/mtab, which every container has. It tests for
+	// open file description locks in /tmp, and does not use them if the test cannot run.
+	if err := errors.Join(os.MkdirAll("/tmp", 0o700), os.MkdirAll("/var/run/ganesha", 0o700)); err != nil {
 		return nil, fmt.Errorf("prepare the container for NFS-Ganesha: %w", err)
 	}
 	// Clients detect a restart, and resend uncommitted writes, because the epoch has changed. The
