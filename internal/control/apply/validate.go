@@ -109,7 +109,7 @@ func omitPlannedStorage(spec *argonv1.AppSpec, steps []Step) {
 
 func (c Service) dryRunApp(ctx context.Context, st *catalog.State, s Step, request *argonv1.CreateAppRequest) (*catalog.State, error) {
 	return c.Parts.DryRun(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
-		app := proto.CloneOf(catalog.Named(&st.Apps, s.Name))
+		app := proto.CloneOf(catalog.NamedIn(&st.Apps, st.Project(), s.Name))
 		if len(s.changes) == 0 || app == nil {
 			return appops.PlanCreate(st, txn, request, nil)
 		}
