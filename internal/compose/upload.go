@@ -84,8 +84,8 @@ func (u Uploads) Convert(ctx context.Context, req *argonv1.ConvertComposeRequest
 }
 
 func checkUpload(req *argonv1.ConvertComposeRequest) error {
-	if n := len(req.GetFiles()); n > maxUploadFiles {
-		return ops.Invalidf("too many files: %d (limit %d)", n, maxUploadFiles)
+	if n := len(req.GetFiles()); n == 0 || n > maxUploadFiles {
+		return ops.Invalidf("invalid number of files %d (want 1 to %d)", n, maxUploadFiles)
 	}
 	for _, f := range req.GetFiles() {
 		if !filepath.IsLocal(f.GetName()) || strings.Count(f.GetName(), "/") > maxUploadDepth {

@@ -63,13 +63,14 @@ func TestProjectsLeakNothing(t *testing.T) {
 				}
 			}
 			for _, procedure := range all {
-				// A name alone creates a network, and the cursor of an event stream changes with every call.
-				if name := path.Base(procedure); name == "CreateNetwork" || name == "WatchEvents" || requestNaming(methodOf(procedure).Input(), "") == "{}" {
+				// A name alone creates a network or a registry login, and the cursor of an event stream changes with every call.
+				if name := path.Base(procedure); name == "CreateNetwork" || name == "SetRegistry" || name == "WatchEvents" || requestNaming(methodOf(procedure).Input(), "") == "{}" {
 					continue
 				}
 				for _, key := range keys {
 					absent := key[:len(key)-3] + "000"
-					if got, want := probe(spy, procedure, key), strings.ReplaceAll(probe(spy, procedure, absent), absent, key); got != want {
+					rename := strings.NewReplacer(absent, key, strings.ToLower(absent), strings.ToLower(key)) // Host names are normalized.
+					if got, want := probe(spy, procedure, key), rename.Replace(probe(spy, procedure, absent)); got != want {
 						t.Errorf("%s of %s:\ngot  %s\nwant %s", procedure, key, got, want)
 					}
 				}
