@@ -22,6 +22,7 @@ func TestChangesHaveRevisions(t *testing.T) {
 	without := map[string]bool{
 		"SetCluster": true, "RemoveSnapshot": true, "RemoveShareSnapshot": true, "SetServer": true,
 		"SetIdentityProvider": true, "SetConsoleCertificate": true, "RemoveCredential": true, "SetPassword": true, "SetTotp": true,
+		"SetRegistry": true, "RemoveRegistry": true, // Like a password, a login is only ever replaced as a whole.
 	}
 	found := 0
 	protoregistry.GlobalFiles.RangeFilesByPackage("argon.v1", func(d protoreflect.FileDescriptor) bool {

@@ -143,7 +143,7 @@ func TestInvalidSecretRefs(t *testing.T) {
 		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(tt.uses...)})
 		wantError(t, err, tt.code, tt.want)
 	}
-	for value, want := range map[string]string{string(make([]byte, secretops.MaxSecret+1)): "want at most"} {
+	for value, want := range map[string]string{"": "want 1 byte to", string(make([]byte, secretops.MaxSecret+1)): "want 1 byte to"} {
 		_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "key", Value: []byte(value)})
 		wantError(t, err, connect.CodeInvalidArgument, want)
 	}
