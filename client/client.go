@@ -81,6 +81,7 @@ type Client struct {
 	Tasks       argonv1connect.TaskServiceClient
 	Metrics     argonv1connect.MetricsServiceClient
 	Notifiers   argonv1connect.NotifierServiceClient
+	Backups     argonv1connect.BackupServiceClient
 	DevicePools argonv1connect.DevicePoolServiceClient
 	Watch       argonv1connect.WatchServiceClient
 
@@ -163,6 +164,7 @@ func newClient(transport *http.Transport, url string, o Options) *Client {
 		Tasks:       argonv1connect.NewTaskServiceClient(h, url, with),
 		Metrics:     argonv1connect.NewMetricsServiceClient(h, url, with),
 		Notifiers:   argonv1connect.NewNotifierServiceClient(h, url, with),
+		Backups:     argonv1connect.NewBackupServiceClient(h, url, with),
 		DevicePools: argonv1connect.NewDevicePoolServiceClient(h, url, with),
 		Watch:       argonv1connect.NewWatchServiceClient(h, url, with),
 		transport:   transport,

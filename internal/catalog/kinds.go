@@ -30,6 +30,9 @@ const (
 	KindTask         = "task"
 	KindNotifier     = "notifier"
 	KindDevicePool   = "device-pool"
+	KindBackupTarget = "backup-target"
+	KindBackupPolicy = "backup-policy"
+	KindBackupJob    = "backup-job"
 	KindClient       = "client"
 	KindLease        = "lease"
 	KindVolumeStatus = "volume-status"
@@ -145,6 +148,24 @@ var (
 		func(r *argonv1.DevicePool) **argonv1.Meta { return &r.Meta }).
 		in(func(st *State) *Records[*argonv1.DevicePool] { return &st.DevicePools }, nameLinks).
 		asLeaf()
+	backupTargets = named(KindBackupTarget,
+		func() *argonv1.BackupTarget { return &argonv1.BackupTarget{} },
+		func(r *argonv1.BackupTarget) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.BackupTarget] { return &st.BackupTargets }, nameLinks).
+		asLeaf().
+		private(privacy[*argonv1.BackupTarget]{redact: redactBackupTarget})
+
+	backupPolicies = named(KindBackupPolicy,
+		func() *argonv1.BackupPolicy { return &argonv1.BackupPolicy{} },
+		func(r *argonv1.BackupPolicy) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.BackupPolicy] { return &st.BackupPolicies }, nameLinks).
+		asLeaf()
+
+	backupJobs = named(KindBackupJob,
+		func() *argonv1.BackupJob { return &argonv1.BackupJob{} },
+		func(r *argonv1.BackupJob) **argonv1.Meta { return &r.Meta }).
+		in(func(st *State) *Records[*argonv1.BackupJob] { return &st.BackupJobs }, backupJobLinks)
+
 	// clients holds client certificates. Two certificates of the same client share a name.
 	clients = descriptor[*argonv1.ClientCertificate]{
 		kind:          KindClient,
@@ -209,7 +230,8 @@ var (
 // kinds lists every descriptor.
 var kinds = []kind{
 	servers, images, volumes, machines, checkpoints, networks, floatingIPs, firewall, apps, secrets, stores,
-	projects, users, groups, credentials, tasks, notifiers, devicePools, clients, tokens, leases, volumeStatus, usage,
+	projects, users, groups, credentials, tasks, notifiers, devicePools, backupTargets, backupPolicies, backupJobs,
+	clients, tokens, leases, volumeStatus, usage,
 }
 
 // NamedKinds returns the kinds whose records have a Meta. Users address these records by name.

@@ -493,3 +493,15 @@ func (st *State) ImagesToRun(m *argonv1.Machine) (ids []string) {
 	}
 	return ids
 }
+
+func backupJobLinks(j *argonv1.BackupJob) []string {
+	if j.GetState() != record.JobRunning {
+		return nameLinks(j)
+	}
+	return append(nameLinks(j), toServer(j.GetServerId()))
+}
+
+// BackupJobsOn yields the running backup jobs that are assigned to a server.
+func (st *State) BackupJobsOn(serverID string) iter.Seq[*argonv1.BackupJob] {
+	return st.BackupJobs.Linked(toServer(serverID))
+}

@@ -139,3 +139,9 @@ func redactNotifier(r *argonv1.Notifier) {
 		r.Spec.WebhookUrl = ""
 	}
 }
+
+func redactBackupTarget(r *argonv1.BackupTarget) {
+	if r.GetSpec() != nil {
+		r.Spec.Url, r.Spec.Endpoint = "", ""
+	}
+}

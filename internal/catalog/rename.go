@@ -33,3 +33,19 @@ func replace[T Record](x *Txn, t descriptor[T], r, was T) *Txn {
 	c.claim(t.id(r), t.claimed(r), t.claimed(was))
 	return x
 }
+
+// SwapVolumeNames adds writes of two volumes of one project, and exchanges their names. It modifies
+// both records.
+func (x *Txn) SwapVolumeNames(a, b *argonv1.Volume) *Txn {
+	a.Meta.Name, b.Meta.Name = b.Meta.Name, a.Meta.Name
+	for _, pair := range [][2]*argonv1.Volume{{a, b}, {b, a}} {
+		v, formerOwner := pair[0], pair[1]
+		if x.add(v, putting); x.err != nil {
+			break
+		}
+		c, key := &x.changes[len(x.changes)-1], volumes.nameKeyOf(v)
+		c.guards[len(c.guards)-1] = guard{key: key, value: volumes.id(formerOwner), refused: changed}
+		c.ops = append(c.ops, clientv3.OpPut(key, volumes.id(v)))
+	}
+	return x
+}

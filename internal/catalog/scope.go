@@ -66,6 +66,9 @@ func computeScope(st *State, serverID string, volumeIDs []string) serverScope {
 	for cp := range st.CheckpointsOn(serverID) {
 		c.checkpoint(cp)
 	}
+	for j := range st.BackupJobsOn(serverID) {
+		c.add(KindBackupJob, j.GetMeta().GetId())
+	}
 	for a := range st.FloatingIPsLeaving(serverID) {
 		c.add(KindFloatingIP, a.GetMeta().GetId())
 	}

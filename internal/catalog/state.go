@@ -39,6 +39,11 @@ type State struct {
 	Tasks        Records[*argonv1.Task]
 	Notifiers    Records[*argonv1.Notifier]
 	DevicePools  Records[*argonv1.DevicePool]
+
+	BackupTargets  Records[*argonv1.BackupTarget]
+	BackupPolicies Records[*argonv1.BackupPolicy]
+	BackupJobs     Records[*argonv1.BackupJob]
+
 	// Clients holds the certificates of remote administrators, by serial number.
 	Clients Records[*argonv1.ClientCertificate]
 	// Full is true while the catalog rejects writes that would grow it.

@@ -62,6 +62,7 @@ type Store struct {
 	Stores      *Table[*argonv1.Store]
 	Credentials *Table[*argonv1.Credential]
 	Tasks       *Table[*argonv1.Task]
+	BackupJobs  *Table[*argonv1.BackupJob]
 	Notifiers   *Table[*argonv1.Notifier]
 	Tokens      *Table[*argonv1.Token]
 	Events      *Events
@@ -172,6 +173,7 @@ func newStore(e etcd) *Store {
 		Clients:     &Table[*argonv1.ClientCertificate]{e, clients},
 		Credentials: &Table[*argonv1.Credential]{e, credentials},
 		Tasks:       &Table[*argonv1.Task]{e, tasks},
+		BackupJobs:  &Table[*argonv1.BackupJob]{e, backupJobs},
 		Notifiers:   &Table[*argonv1.Notifier]{e, notifiers},
 		Tokens:      &Table[*argonv1.Token]{e, tokens},
 		Events:      &Events{etcd: e, prefix: eventsPrefix, now: time.Now},

@@ -23,7 +23,7 @@ const (
 // layers lists the folders of internal from top to bottom. A package may import only its own folder
 // and the folders after it.
 var layers = []string{
-	"cli", "daemon", "rpc", "agent", "compose", "control", "app", "share", "image", "network", "hypervisor", "cluster", "volume", "catalog", "host",
+	"cli", "daemon", "rpc", "agent", "compose", "control", "app", "share", "backup", "image", "network", "hypervisor", "cluster", "volume", "catalog", "host",
 }
 
 func TestImportOrder(t *testing.T) {

@@ -374,7 +374,9 @@ type Subvolume struct {
 	// Why the last attempt to change the subvolume failed. The leader retries.
 	Problem string `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The subvolume has been deleted or abandoned, so the share's record can be deleted.
-	Released      bool `protobuf:"varint,9,opt,name=released,proto3" json:"released,omitempty"`
+	Released bool `protobuf:"varint,9,opt,name=released,proto3" json:"released,omitempty"`
+	// The restore job that is writing the share's files. The share is not served until this is cleared.
+	BackupJobId   string `protobuf:"bytes,20,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -472,13 +474,22 @@ func (x *Subvolume) GetReleased() bool {
 	return false
 }
 
+func (x *Subvolume) GetBackupJobId() string {
+	if x != nil {
+		return x.BackupJobId
+	}
+	return ""
+}
+
 // SubvolumeSnapshot is a snapshot of a Subvolume.
 type SubvolumeSnapshot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The snapshot exists in Ceph.
-	Taken         bool `protobuf:"varint,2,opt,name=taken,proto3" json:"taken,omitempty"`
-	Removing      bool `protobuf:"varint,3,opt,name=removing,proto3" json:"removing,omitempty"`
+	Taken    bool `protobuf:"varint,2,opt,name=taken,proto3" json:"taken,omitempty"`
+	Removing bool `protobuf:"varint,3,opt,name=removing,proto3" json:"removing,omitempty"`
+	// See Snapshot.backup_job_id.
+	BackupJobId   string `protobuf:"bytes,4,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -534,6 +545,13 @@ func (x *SubvolumeSnapshot) GetRemoving() bool {
 	return false
 }
 
+func (x *SubvolumeSnapshot) GetBackupJobId() string {
+	if x != nil {
+		return x.BackupJobId
+	}
+	return ""
+}
+
 // AppSpec is the desired configuration of an app.
 type AppSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -570,6 +588,7 @@ type AppSpec struct {
 	// exist yet. Dependencies delay the first start, a start after a stop, and each run of a job. They
 	// never delay a failover or scaling. An update waits only for jobs that must complete.
 	DependsOn     []*AppDependency `protobuf:"bytes,32,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
+	BackupHooks   *BackupHooks     `protobuf:"bytes,33,opt,name=backup_hooks,json=backupHooks,proto3" json:"backup_hooks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -702,6 +721,77 @@ func (x *AppSpec) GetDependsOn() []*AppDependency {
 	return nil
 }
 
+func (x *AppSpec) GetBackupHooks() *BackupHooks {
+	if x != nil {
+		return x.BackupHooks
+	}
+	return nil
+}
+
+// BackupHooks are commands that quiesce an app for a backup. They run in each running instance.
+type BackupHooks struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Runs before the snapshots are taken. The backup fails if the command fails.
+	Before []string `protobuf:"bytes,1,rep,name=before,proto3" json:"before,omitempty"`
+	// Runs after the snapshots are taken, and after a failure. It may run more than once.
+	After []string `protobuf:"bytes,2,rep,name=after,proto3" json:"after,omitempty"`
+	// The time limit of each command. The default is one minute.
+	Timeout       *durationpb.Duration `protobuf:"bytes,3,opt,name=timeout,proto3" json:"timeout,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupHooks) Reset() {
+	*x = BackupHooks{}
+	mi := &file_argon_v1_app_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupHooks) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupHooks) ProtoMessage() {}
+
+func (x *BackupHooks) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_app_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupHooks.ProtoReflect.Descriptor instead.
+func (*BackupHooks) Descriptor() ([]byte, []int) {
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *BackupHooks) GetBefore() []string {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
+func (x *BackupHooks) GetAfter() []string {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *BackupHooks) GetTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.Timeout
+	}
+	return nil
+}
+
 // AppDependency delays the start of an app until another app is ready.
 type AppDependency struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -716,7 +806,7 @@ type AppDependency struct {
 
 func (x *AppDependency) Reset() {
 	*x = AppDependency{}
-	mi := &file_argon_v1_app_proto_msgTypes[4]
+	mi := &file_argon_v1_app_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -728,7 +818,7 @@ func (x *AppDependency) String() string {
 func (*AppDependency) ProtoMessage() {}
 
 func (x *AppDependency) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[4]
+	mi := &file_argon_v1_app_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -741,7 +831,7 @@ func (x *AppDependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppDependency.ProtoReflect.Descriptor instead.
 func (*AppDependency) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AppDependency) GetApp() string {
@@ -790,7 +880,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_argon_v1_app_proto_msgTypes[5]
+	mi := &file_argon_v1_app_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -802,7 +892,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[5]
+	mi := &file_argon_v1_app_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -815,7 +905,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Job) GetTasks() uint32 {
@@ -895,7 +985,7 @@ type AppVolume struct {
 
 func (x *AppVolume) Reset() {
 	*x = AppVolume{}
-	mi := &file_argon_v1_app_proto_msgTypes[6]
+	mi := &file_argon_v1_app_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -907,7 +997,7 @@ func (x *AppVolume) String() string {
 func (*AppVolume) ProtoMessage() {}
 
 func (x *AppVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[6]
+	mi := &file_argon_v1_app_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -920,7 +1010,7 @@ func (x *AppVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppVolume.ProtoReflect.Descriptor instead.
 func (*AppVolume) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AppVolume) GetName() string {
@@ -1007,7 +1097,7 @@ type AppRevision struct {
 
 func (x *AppRevision) Reset() {
 	*x = AppRevision{}
-	mi := &file_argon_v1_app_proto_msgTypes[7]
+	mi := &file_argon_v1_app_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1019,7 +1109,7 @@ func (x *AppRevision) String() string {
 func (*AppRevision) ProtoMessage() {}
 
 func (x *AppRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[7]
+	mi := &file_argon_v1_app_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1032,7 +1122,7 @@ func (x *AppRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppRevision.ProtoReflect.Descriptor instead.
 func (*AppRevision) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AppRevision) GetRevision() uint32 {
@@ -1085,7 +1175,7 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\rupdate_paused\x18\f \x01(\bR\fupdatePaused\x121\n" +
 	"\tsubvolume\x18\x14 \x01(\v2\x13.argon.v1.SubvolumeR\tsubvolume\x12\x1f\n" +
 	"\vwaiting_for\x18\x15 \x01(\tR\n" +
-	"waitingFor\"\xb7\x02\n" +
+	"waitingFor\"\xdb\x02\n" +
 	"\tSubvolume\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x12\x1d\n" +
 	"\n" +
@@ -1097,11 +1187,13 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\x04path\x18\x06 \x01(\tR\x04path\x129\n" +
 	"\tsnapshots\x18\a \x03(\v2\x1b.argon.v1.SubvolumeSnapshotR\tsnapshots\x12\x18\n" +
 	"\aproblem\x18\b \x01(\tR\aproblem\x12\x1a\n" +
-	"\breleased\x18\t \x01(\bR\breleased\"Y\n" +
+	"\breleased\x18\t \x01(\bR\breleased\x12\"\n" +
+	"\rbackup_job_id\x18\x14 \x01(\tR\vbackupJobId\"}\n" +
 	"\x11SubvolumeSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05taken\x18\x02 \x01(\bR\x05taken\x12\x1a\n" +
-	"\bremoving\x18\x03 \x01(\bR\bremoving\"\xd2\x05\n" +
+	"\bremoving\x18\x03 \x01(\bR\bremoving\x12\"\n" +
+	"\rbackup_job_id\x18\x04 \x01(\tR\vbackupJobId\"\x8c\x06\n" +
 	"\aAppSpec\x12\x1c\n" +
 	"\tinstances\x18\x01 \x01(\rR\tinstances\x12\x1e\n" +
 	"\n" +
@@ -1119,10 +1211,15 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\x11on_update_failure\x18\x15 \x01(\x0e2\x19.argon.v1.OnUpdateFailureR\x0fonUpdateFailure\x128\n" +
 	"\fupdate_order\x18\x1f \x01(\x0e2\x15.argon.v1.UpdateOrderR\vupdateOrder\x126\n" +
 	"\n" +
-	"depends_on\x18  \x03(\v2\x17.argon.v1.AppDependencyR\tdependsOn\x1a?\n" +
+	"depends_on\x18  \x03(\v2\x17.argon.v1.AppDependencyR\tdependsOn\x128\n" +
+	"\fbackup_hooks\x18! \x01(\v2\x15.argon.v1.BackupHooksR\vbackupHooks\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"z\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"p\n" +
+	"\vBackupHooks\x12\x16\n" +
+	"\x06before\x18\x01 \x03(\tR\x06before\x12\x14\n" +
+	"\x05after\x18\x02 \x03(\tR\x05after\x123\n" +
+	"\atimeout\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\atimeout\"z\n" +
 	"\rAppDependency\x12\x10\n" +
 	"\x03app\x18\x01 \x01(\tR\x03app\x12;\n" +
 	"\tcondition\x18\x02 \x01(\x0e2\x1d.argon.v1.DependencyConditionR\tcondition\x12\x1a\n" +
@@ -1182,7 +1279,7 @@ func file_argon_v1_app_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_argon_v1_app_proto_goTypes = []any{
 	(UpdateOrder)(0),              // 0: argon.v1.UpdateOrder
 	(DependencyCondition)(0),      // 1: argon.v1.DependencyCondition
@@ -1191,45 +1288,48 @@ var file_argon_v1_app_proto_goTypes = []any{
 	(*Subvolume)(nil),             // 4: argon.v1.Subvolume
 	(*SubvolumeSnapshot)(nil),     // 5: argon.v1.SubvolumeSnapshot
 	(*AppSpec)(nil),               // 6: argon.v1.AppSpec
-	(*AppDependency)(nil),         // 7: argon.v1.AppDependency
-	(*Job)(nil),                   // 8: argon.v1.Job
-	(*AppVolume)(nil),             // 9: argon.v1.AppVolume
-	(*AppRevision)(nil),           // 10: argon.v1.AppRevision
-	nil,                           // 11: argon.v1.AppSpec.ServerLabelsEntry
-	(*Meta)(nil),                  // 12: argon.v1.Meta
-	(DesiredState)(0),             // 13: argon.v1.DesiredState
-	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
-	(*MachineSpec)(nil),           // 15: argon.v1.MachineSpec
-	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
-	(*Storage)(nil),               // 17: argon.v1.Storage
+	(*BackupHooks)(nil),           // 7: argon.v1.BackupHooks
+	(*AppDependency)(nil),         // 8: argon.v1.AppDependency
+	(*Job)(nil),                   // 9: argon.v1.Job
+	(*AppVolume)(nil),             // 10: argon.v1.AppVolume
+	(*AppRevision)(nil),           // 11: argon.v1.AppRevision
+	nil,                           // 12: argon.v1.AppSpec.ServerLabelsEntry
+	(*Meta)(nil),                  // 13: argon.v1.Meta
+	(DesiredState)(0),             // 14: argon.v1.DesiredState
+	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*MachineSpec)(nil),           // 16: argon.v1.MachineSpec
+	(*durationpb.Duration)(nil),   // 17: google.protobuf.Duration
+	(*Storage)(nil),               // 18: argon.v1.Storage
 }
 var file_argon_v1_app_proto_depIdxs = []int32{
-	12, // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
+	13, // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
 	6,  // 1: argon.v1.App.spec:type_name -> argon.v1.AppSpec
-	13, // 2: argon.v1.App.desired:type_name -> argon.v1.DesiredState
-	10, // 3: argon.v1.App.history:type_name -> argon.v1.AppRevision
-	14, // 4: argon.v1.App.run_started:type_name -> google.protobuf.Timestamp
-	14, // 5: argon.v1.App.run_ended:type_name -> google.protobuf.Timestamp
+	14, // 2: argon.v1.App.desired:type_name -> argon.v1.DesiredState
+	11, // 3: argon.v1.App.history:type_name -> argon.v1.AppRevision
+	15, // 4: argon.v1.App.run_started:type_name -> google.protobuf.Timestamp
+	15, // 5: argon.v1.App.run_ended:type_name -> google.protobuf.Timestamp
 	4,  // 6: argon.v1.App.subvolume:type_name -> argon.v1.Subvolume
 	5,  // 7: argon.v1.Subvolume.snapshots:type_name -> argon.v1.SubvolumeSnapshot
-	15, // 8: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
-	9,  // 9: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
-	11, // 10: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
-	8,  // 11: argon.v1.AppSpec.job:type_name -> argon.v1.Job
-	16, // 12: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
+	16, // 8: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
+	10, // 9: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
+	12, // 10: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
+	9,  // 11: argon.v1.AppSpec.job:type_name -> argon.v1.Job
+	17, // 12: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
 	2,  // 13: argon.v1.AppSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
 	0,  // 14: argon.v1.AppSpec.update_order:type_name -> argon.v1.UpdateOrder
-	7,  // 15: argon.v1.AppSpec.depends_on:type_name -> argon.v1.AppDependency
-	1,  // 16: argon.v1.AppDependency.condition:type_name -> argon.v1.DependencyCondition
-	16, // 17: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
-	17, // 18: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
-	6,  // 19: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
-	14, // 20: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	8,  // 15: argon.v1.AppSpec.depends_on:type_name -> argon.v1.AppDependency
+	7,  // 16: argon.v1.AppSpec.backup_hooks:type_name -> argon.v1.BackupHooks
+	17, // 17: argon.v1.BackupHooks.timeout:type_name -> google.protobuf.Duration
+	1,  // 18: argon.v1.AppDependency.condition:type_name -> argon.v1.DependencyCondition
+	17, // 19: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
+	18, // 20: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
+	6,  // 21: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
+	15, // 22: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_app_proto_init() }
@@ -1246,7 +1346,7 @@ func file_argon_v1_app_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_app_proto_rawDesc), len(file_argon_v1_app_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -172,7 +172,11 @@ type Checkpoint struct {
 	StoredBytes uint64 `protobuf:"varint,15,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
 	// The reason why the machine had to stay paused until its memory was written. Empty if the
 	// machine did not have to stay paused.
-	PauseReason   string `protobuf:"bytes,16,opt,name=pause_reason,json=pauseReason,proto3" json:"pause_reason,omitempty"`
+	PauseReason string `protobuf:"bytes,16,opt,name=pause_reason,json=pauseReason,proto3" json:"pause_reason,omitempty"`
+	// The backup job that reads this checkpoint. The controller removes the checkpoint when the job ends.
+	BackupJobId string `protobuf:"bytes,17,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
+	// For a checkpoint that was restored from a backup: the ID in the header of its memory stream.
+	OriginalId    string `protobuf:"bytes,18,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -319,6 +323,20 @@ func (x *Checkpoint) GetPauseReason() string {
 	return ""
 }
 
+func (x *Checkpoint) GetBackupJobId() string {
+	if x != nil {
+		return x.BackupJobId
+	}
+	return ""
+}
+
+func (x *Checkpoint) GetOriginalId() string {
+	if x != nil {
+		return x.OriginalId
+	}
+	return ""
+}
+
 // Platform describes the hypervisor configuration that a guest's saved memory requires.
 type Platform struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
@@ -386,7 +404,7 @@ var File_argon_v1_checkpoint_proto protoreflect.FileDescriptor
 
 const file_argon_v1_checkpoint_proto_rawDesc = "" +
 	"\n" +
-	"\x19argon/v1/checkpoint.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd6\x05\n" +
+	"\x19argon/v1/checkpoint.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9b\x06\n" +
 	"\n" +
 	"Checkpoint\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
@@ -406,7 +424,10 @@ const file_argon_v1_checkpoint_proto_rawDesc = "" +
 	"\x05pause\x18\r \x01(\v2\x19.google.protobuf.DurationR\x05pause\x12!\n" +
 	"\fmemory_bytes\x18\x0e \x01(\x04R\vmemoryBytes\x12!\n" +
 	"\fstored_bytes\x18\x0f \x01(\x04R\vstoredBytes\x12!\n" +
-	"\fpause_reason\x18\x10 \x01(\tR\vpauseReason\x1a<\n" +
+	"\fpause_reason\x18\x10 \x01(\tR\vpauseReason\x12\"\n" +
+	"\rbackup_job_id\x18\x11 \x01(\tR\vbackupJobId\x12\x1f\n" +
+	"\voriginal_id\x18\x12 \x01(\tR\n" +
+	"originalId\x1a<\n" +
 	"\x0eSnapshotsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\x98\x01\n" +

@@ -1417,9 +1417,12 @@ type StatusResponse struct {
 	// Remedies for the problems that this message describes.
 	Hints []*Hint `protobuf:"bytes,52,rep,name=hints,proto3" json:"hints,omitempty"`
 	// The Ceph stores.
-	Stores        []*Store `protobuf:"bytes,53,rep,name=stores,proto3" json:"stores,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Stores []*Store `protobuf:"bytes,53,rep,name=stores,proto3" json:"stores,omitempty"`
+	// The first workloads and volumes that no backup policy covers, as KIND/NAME, and their total number.
+	WithoutBackup      []string `protobuf:"bytes,71,rep,name=without_backup,json=withoutBackup,proto3" json:"without_backup,omitempty"`
+	WithoutBackupTotal uint32   `protobuf:"varint,72,opt,name=without_backup_total,json=withoutBackupTotal,proto3" json:"without_backup_total,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -1597,6 +1600,20 @@ func (x *StatusResponse) GetStores() []*Store {
 		return x.Stores
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetWithoutBackup() []string {
+	if x != nil {
+		return x.WithoutBackup
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetWithoutBackupTotal() uint32 {
+	if x != nil {
+		return x.WithoutBackupTotal
+	}
+	return 0
 }
 
 // Survivability is the number of arbitrary servers that can fail at once without an outage. This
@@ -3995,7 +4012,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x14BackupClusterRequest\"+\n" +
 	"\x15BackupClusterResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"\x0f\n" +
-	"\rStatusRequest\"\x92\a\n" +
+	"\rStatusRequest\"\xeb\a\n" +
 	"\x0eStatusResponse\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.ClusterStateR\x05state\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12+\n" +
@@ -4018,7 +4035,9 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\bshutdown\x18F \x01(\v2\x1a.argon.v1.ShutdownProgressR\bshutdown\x120\n" +
 	"\x14ca_rotation_blockers\x183 \x03(\tR\x12caRotationBlockers\x12$\n" +
 	"\x05hints\x184 \x03(\v2\x0e.argon.v1.HintR\x05hints\x12'\n" +
-	"\x06stores\x185 \x03(\v2\x0f.argon.v1.StoreR\x06stores\"\xc1\x01\n" +
+	"\x06stores\x185 \x03(\v2\x0f.argon.v1.StoreR\x06stores\x12%\n" +
+	"\x0ewithout_backup\x18G \x03(\tR\rwithoutBackup\x120\n" +
+	"\x14without_backup_total\x18H \x01(\rR\x12withoutBackupTotal\"\xc1\x01\n" +
 	"\rSurvivability\x12\x18\n" +
 	"\aservers\x18\x01 \x01(\rR\aservers\x122\n" +
 	"\x05limit\x18\x02 \x01(\x0e2\x1c.argon.v1.SurvivabilityLimitR\x05limit\x12\x16\n" +

@@ -1190,7 +1190,10 @@ type Machine struct {
 	Kind WorkloadKind `protobuf:"varint,8,opt,name=kind,proto3,enum=argon.v1.WorkloadKind" json:"kind,omitempty"`
 	// Set if the machine was not created by a cluster admin. Such a machine is emulated only while
 	// its project has HOST_ACCESS_EMULATION.
-	Restricted    bool `protobuf:"varint,9,opt,name=restricted,proto3" json:"restricted,omitempty"`
+	Restricted bool `protobuf:"varint,9,opt,name=restricted,proto3" json:"restricted,omitempty"`
+	// The ID of the machine that this one was restored from. The guest keeps that machine's UUID and
+	// cloud-init instance ID.
+	OriginalId    string `protobuf:"bytes,10,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1286,6 +1289,13 @@ func (x *Machine) GetRestricted() bool {
 		return x.Restricted
 	}
 	return false
+}
+
+func (x *Machine) GetOriginalId() string {
+	if x != nil {
+		return x.OriginalId
+	}
+	return ""
 }
 
 // InstanceOf identifies an instance of an app.
@@ -5045,7 +5055,7 @@ var File_argon_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8b\x03\n" +
+	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xac\x03\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12&\n" +
@@ -5061,7 +5071,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x04kind\x18\b \x01(\x0e2\x16.argon.v1.WorkloadKindR\x04kind\x12\x1e\n" +
 	"\n" +
 	"restricted\x18\t \x01(\bR\n" +
-	"restricted\"\xe0\x02\n" +
+	"restricted\x12\x1f\n" +
+	"\voriginal_id\x18\n" +
+	" \x01(\tR\n" +
+	"originalId\"\xe0\x02\n" +
 	"\n" +
 	"InstanceOf\x12\x15\n" +
 	"\x06app_id\x18\x01 \x01(\tR\x05appId\x12\x10\n" +

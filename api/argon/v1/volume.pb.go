@@ -536,7 +536,20 @@ type Volume struct {
 	// The controller chooses it. Empty if the volume has no RBD image, or if no server is suitable.
 	MaintenanceServerId string `protobuf:"bytes,28,opt,name=maintenance_server_id,json=maintenanceServerId,proto3" json:"maintenance_server_id,omitempty"`
 	// Set while the volume is moving to another store.
-	Move          *VolumeMove `protobuf:"bytes,29,opt,name=move,proto3" json:"move,omitempty"`
+	Move *VolumeMove `protobuf:"bytes,29,opt,name=move,proto3" json:"move,omitempty"`
+	// Set until all data of a backup has been copied to the volume.
+	Restore *VolumeRestore `protobuf:"bytes,30,opt,name=restore,proto3" json:"restore,omitempty"`
+	// The restore job that is filling this volume. If the job ends without handing the volume over, the
+	// controller removes the volume.
+	BackupJobId string `protobuf:"bytes,31,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
+	// Changes whenever the volume may have lost writes, as after the promotion of a stale replica.
+	// Generation stamps do not show such a loss, so the next backup reads the whole volume.
+	HistoryId uint64 `protobuf:"varint,32,opt,name=history_id,json=historyId,proto3" json:"history_id,omitempty"`
+	// The ID of the volume that this one was restored from. Guests see that volume's serial number.
+	OriginalId string `protobuf:"bytes,33,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
+	// The ranges that a restore has filled with zeros because the backup was damaged. Distant ranges may
+	// be merged to bound the list.
+	LostRanges    []*ByteRange `protobuf:"bytes,34,rep,name=lost_ranges,json=lostRanges,proto3" json:"lost_ranges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -781,6 +794,275 @@ func (x *Volume) GetMove() *VolumeMove {
 	return nil
 }
 
+func (x *Volume) GetRestore() *VolumeRestore {
+	if x != nil {
+		return x.Restore
+	}
+	return nil
+}
+
+func (x *Volume) GetBackupJobId() string {
+	if x != nil {
+		return x.BackupJobId
+	}
+	return ""
+}
+
+func (x *Volume) GetHistoryId() uint64 {
+	if x != nil {
+		return x.HistoryId
+	}
+	return 0
+}
+
+func (x *Volume) GetOriginalId() string {
+	if x != nil {
+		return x.OriginalId
+	}
+	return ""
+}
+
+func (x *Volume) GetLostRanges() []*ByteRange {
+	if x != nil {
+		return x.LostRanges
+	}
+	return nil
+}
+
+// ByteRange is the half-open range [start, end).
+type ByteRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Start         uint64                 `protobuf:"varint,1,opt,name=start,proto3" json:"start,omitempty"`
+	End           uint64                 `protobuf:"varint,2,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ByteRange) Reset() {
+	*x = ByteRange{}
+	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ByteRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ByteRange) ProtoMessage() {}
+
+func (x *ByteRange) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ByteRange.ProtoReflect.Descriptor instead.
+func (*ByteRange) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ByteRange) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *ByteRange) GetEnd() uint64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
+// BackupBlob refers to a sequence of bytes in a backup repository.
+type BackupBlob struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	SizeBytes uint64                 `protobuf:"varint,1,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// The total size of the chunks that are not all zeros.
+	DataBytes uint64 `protobuf:"varint,2,opt,name=data_bytes,json=dataBytes,proto3" json:"data_bytes,omitempty"`
+	// The ID of the chunk that holds the root of the index.
+	Root []byte `protobuf:"bytes,3,opt,name=root,proto3" json:"root,omitempty"`
+	// Selects the key of the chunk IDs. Chunks are deduplicated only within a scope.
+	Scope         string `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupBlob) Reset() {
+	*x = BackupBlob{}
+	mi := &file_argon_v1_volume_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupBlob) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupBlob) ProtoMessage() {}
+
+func (x *BackupBlob) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupBlob.ProtoReflect.Descriptor instead.
+func (*BackupBlob) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *BackupBlob) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *BackupBlob) GetDataBytes() uint64 {
+	if x != nil {
+		return x.DataBytes
+	}
+	return 0
+}
+
+func (x *BackupBlob) GetRoot() []byte {
+	if x != nil {
+		return x.Root
+	}
+	return nil
+}
+
+func (x *BackupBlob) GetScope() string {
+	if x != nil {
+		return x.Scope
+	}
+	return ""
+}
+
+// VolumeRestore asks a volume's primary to fill the volume from a backup. The volume can be used
+// meanwhile.
+type VolumeRestore struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the backup target.
+	Target   string      `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
+	BackupId string      `protobuf:"bytes,2,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
+	Blob     *BackupBlob `protobuf:"bytes,3,opt,name=blob,proto3" json:"blob,omitempty"`
+	// See RestoreOptions.
+	AllowDamage bool `protobuf:"varint,4,opt,name=allow_damage,json=allowDamage,proto3" json:"allow_damage,omitempty"`
+	// The primary writes the remaining fields. This bitmap has a set bit for each segment that is
+	// durable on the volume. A client may write only to such segments.
+	Filled []byte `protobuf:"bytes,5,opt,name=filled,proto3" json:"filled,omitempty"`
+	// The part of blob.data_bytes that has been copied.
+	DoneBytes uint64 `protobuf:"varint,6,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
+	// Why the last attempt to copy failed.
+	Problem string `protobuf:"bytes,7,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The problem is a missing or damaged chunk.
+	Damaged       bool `protobuf:"varint,8,opt,name=damaged,proto3" json:"damaged,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeRestore) Reset() {
+	*x = VolumeRestore{}
+	mi := &file_argon_v1_volume_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeRestore) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeRestore) ProtoMessage() {}
+
+func (x *VolumeRestore) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeRestore.ProtoReflect.Descriptor instead.
+func (*VolumeRestore) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *VolumeRestore) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *VolumeRestore) GetBackupId() string {
+	if x != nil {
+		return x.BackupId
+	}
+	return ""
+}
+
+func (x *VolumeRestore) GetBlob() *BackupBlob {
+	if x != nil {
+		return x.Blob
+	}
+	return nil
+}
+
+func (x *VolumeRestore) GetAllowDamage() bool {
+	if x != nil {
+		return x.AllowDamage
+	}
+	return false
+}
+
+func (x *VolumeRestore) GetFilled() []byte {
+	if x != nil {
+		return x.Filled
+	}
+	return nil
+}
+
+func (x *VolumeRestore) GetDoneBytes() uint64 {
+	if x != nil {
+		return x.DoneBytes
+	}
+	return 0
+}
+
+func (x *VolumeRestore) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *VolumeRestore) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
+}
+
 // RbdImage is an image in the pool of a Ceph store.
 type RbdImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -804,7 +1086,7 @@ type RbdImage struct {
 
 func (x *RbdImage) Reset() {
 	*x = RbdImage{}
-	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	mi := &file_argon_v1_volume_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -816,7 +1098,7 @@ func (x *RbdImage) String() string {
 func (*RbdImage) ProtoMessage() {}
 
 func (x *RbdImage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[1]
+	mi := &file_argon_v1_volume_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -829,7 +1111,7 @@ func (x *RbdImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RbdImage.ProtoReflect.Descriptor instead.
 func (*RbdImage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RbdImage) GetName() string {
@@ -897,7 +1179,7 @@ type VolumeMove struct {
 
 func (x *VolumeMove) Reset() {
 	*x = VolumeMove{}
-	mi := &file_argon_v1_volume_proto_msgTypes[2]
+	mi := &file_argon_v1_volume_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -909,7 +1191,7 @@ func (x *VolumeMove) String() string {
 func (*VolumeMove) ProtoMessage() {}
 
 func (x *VolumeMove) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[2]
+	mi := &file_argon_v1_volume_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -922,7 +1204,7 @@ func (x *VolumeMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMove.ProtoReflect.Descriptor instead.
 func (*VolumeMove) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VolumeMove) GetStore() string {
@@ -964,7 +1246,7 @@ type Storage struct {
 
 func (x *Storage) Reset() {
 	*x = Storage{}
-	mi := &file_argon_v1_volume_proto_msgTypes[3]
+	mi := &file_argon_v1_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -976,7 +1258,7 @@ func (x *Storage) String() string {
 func (*Storage) ProtoMessage() {}
 
 func (x *Storage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[3]
+	mi := &file_argon_v1_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -989,7 +1271,7 @@ func (x *Storage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Storage.ProtoReflect.Descriptor instead.
 func (*Storage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Storage) GetClass() string {
@@ -1052,7 +1334,7 @@ type Replica struct {
 
 func (x *Replica) Reset() {
 	*x = Replica{}
-	mi := &file_argon_v1_volume_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1064,7 +1346,7 @@ func (x *Replica) String() string {
 func (*Replica) ProtoMessage() {}
 
 func (x *Replica) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1077,7 +1359,7 @@ func (x *Replica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replica.ProtoReflect.Descriptor instead.
 func (*Replica) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Replica) GetId() uint32 {
@@ -1201,14 +1483,19 @@ type Snapshot struct {
 	// Identifies the daemon process that uses this temporary snapshot for a copy, an export or an
 	// import. The controller removes the snapshot if that process exits before the operation
 	// finishes.
-	TemporaryFor  *DaemonRun `protobuf:"bytes,13,opt,name=temporary_for,json=temporaryFor,proto3" json:"temporary_for,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TemporaryFor *DaemonRun `protobuf:"bytes,13,opt,name=temporary_for,json=temporaryFor,proto3" json:"temporary_for,omitempty"`
+	// The backup job that reads this snapshot. The controller removes the snapshot when the job ends.
+	BackupJobId string `protobuf:"bytes,14,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
+	// The ID of the backup target for whose next backup the snapshot is kept. Ceph can list changes only
+	// between two existing snapshots.
+	BackupTargetId string `protobuf:"bytes,15,opt,name=backup_target_id,json=backupTargetId,proto3" json:"backup_target_id,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_argon_v1_volume_proto_msgTypes[5]
+	mi := &file_argon_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +1507,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[5]
+	mi := &file_argon_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +1520,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Snapshot) GetId() uint32 {
@@ -1327,6 +1614,20 @@ func (x *Snapshot) GetTemporaryFor() *DaemonRun {
 	return nil
 }
 
+func (x *Snapshot) GetBackupJobId() string {
+	if x != nil {
+		return x.BackupJobId
+	}
+	return ""
+}
+
+func (x *Snapshot) GetBackupTargetId() string {
+	if x != nil {
+		return x.BackupTargetId
+	}
+	return ""
+}
+
 // DaemonRun identifies one run of a server's daemon, from its start to its exit or reload.
 type DaemonRun struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1339,7 +1640,7 @@ type DaemonRun struct {
 
 func (x *DaemonRun) Reset() {
 	*x = DaemonRun{}
-	mi := &file_argon_v1_volume_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1351,7 +1652,7 @@ func (x *DaemonRun) String() string {
 func (*DaemonRun) ProtoMessage() {}
 
 func (x *DaemonRun) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1364,7 +1665,7 @@ func (x *DaemonRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DaemonRun.ProtoReflect.Descriptor instead.
 func (*DaemonRun) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DaemonRun) GetServerId() string {
@@ -1398,7 +1699,7 @@ type Base struct {
 
 func (x *Base) Reset() {
 	*x = Base{}
-	mi := &file_argon_v1_volume_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1711,7 @@ func (x *Base) String() string {
 func (*Base) ProtoMessage() {}
 
 func (x *Base) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1724,7 @@ func (x *Base) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Base.ProtoReflect.Descriptor instead.
 func (*Base) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Base) GetImageId() string {
@@ -1473,7 +1774,7 @@ type Scrub struct {
 
 func (x *Scrub) Reset() {
 	*x = Scrub{}
-	mi := &file_argon_v1_volume_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1485,7 +1786,7 @@ func (x *Scrub) String() string {
 func (*Scrub) ProtoMessage() {}
 
 func (x *Scrub) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1498,7 +1799,7 @@ func (x *Scrub) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scrub.ProtoReflect.Descriptor instead.
 func (*Scrub) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Scrub) GetRequested() uint64 {
@@ -1564,7 +1865,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_argon_v1_volume_proto_msgTypes[9]
+	mi := &file_argon_v1_volume_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1576,7 +1877,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[9]
+	mi := &file_argon_v1_volume_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1589,7 +1890,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Attachment) GetServerId() string {
@@ -1651,7 +1952,7 @@ type VolumeStatus struct {
 
 func (x *VolumeStatus) Reset() {
 	*x = VolumeStatus{}
-	mi := &file_argon_v1_volume_proto_msgTypes[10]
+	mi := &file_argon_v1_volume_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1663,7 +1964,7 @@ func (x *VolumeStatus) String() string {
 func (*VolumeStatus) ProtoMessage() {}
 
 func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[10]
+	mi := &file_argon_v1_volume_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1676,7 +1977,7 @@ func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatus.ProtoReflect.Descriptor instead.
 func (*VolumeStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VolumeStatus) GetVolumeId() string {
@@ -1763,7 +2064,7 @@ type ResyncProgress struct {
 
 func (x *ResyncProgress) Reset() {
 	*x = ResyncProgress{}
-	mi := &file_argon_v1_volume_proto_msgTypes[11]
+	mi := &file_argon_v1_volume_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1775,7 +2076,7 @@ func (x *ResyncProgress) String() string {
 func (*ResyncProgress) ProtoMessage() {}
 
 func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[11]
+	mi := &file_argon_v1_volume_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1788,7 +2089,7 @@ func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncProgress.ProtoReflect.Descriptor instead.
 func (*ResyncProgress) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ResyncProgress) GetReplicaId() uint32 {
@@ -1842,7 +2143,7 @@ type ReplicaUsage struct {
 
 func (x *ReplicaUsage) Reset() {
 	*x = ReplicaUsage{}
-	mi := &file_argon_v1_volume_proto_msgTypes[12]
+	mi := &file_argon_v1_volume_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1854,7 +2155,7 @@ func (x *ReplicaUsage) String() string {
 func (*ReplicaUsage) ProtoMessage() {}
 
 func (x *ReplicaUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_proto_msgTypes[12]
+	mi := &file_argon_v1_volume_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1867,7 +2168,7 @@ func (x *ReplicaUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaUsage.ProtoReflect.Descriptor instead.
 func (*ReplicaUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReplicaUsage) GetVolumeId() string {
@@ -1909,7 +2210,8 @@ var File_argon_v1_volume_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xac\t\n" +
+	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf9\n" +
+	"\n" +
 	"\x06Volume\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -1949,7 +2251,36 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"rbd_images\x18\x1b \x03(\v2\x12.argon.v1.RbdImageR\trbdImages\x122\n" +
 	"\x15maintenance_server_id\x18\x1c \x01(\tR\x13maintenanceServerId\x12(\n" +
-	"\x04move\x18\x1d \x01(\v2\x14.argon.v1.VolumeMoveR\x04move\"\xec\x01\n" +
+	"\x04move\x18\x1d \x01(\v2\x14.argon.v1.VolumeMoveR\x04move\x121\n" +
+	"\arestore\x18\x1e \x01(\v2\x17.argon.v1.VolumeRestoreR\arestore\x12\"\n" +
+	"\rbackup_job_id\x18\x1f \x01(\tR\vbackupJobId\x12\x1d\n" +
+	"\n" +
+	"history_id\x18  \x01(\x04R\thistoryId\x12\x1f\n" +
+	"\voriginal_id\x18! \x01(\tR\n" +
+	"originalId\x124\n" +
+	"\vlost_ranges\x18\" \x03(\v2\x13.argon.v1.ByteRangeR\n" +
+	"lostRanges\"3\n" +
+	"\tByteRange\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\x04R\x03end\"t\n" +
+	"\n" +
+	"BackupBlob\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x01 \x01(\x04R\tsizeBytes\x12\x1d\n" +
+	"\n" +
+	"data_bytes\x18\x02 \x01(\x04R\tdataBytes\x12\x12\n" +
+	"\x04root\x18\x03 \x01(\fR\x04root\x12\x14\n" +
+	"\x05scope\x18\x04 \x01(\tR\x05scope\"\xfc\x01\n" +
+	"\rVolumeRestore\x12\x16\n" +
+	"\x06target\x18\x01 \x01(\tR\x06target\x12\x1b\n" +
+	"\tbackup_id\x18\x02 \x01(\tR\bbackupId\x12(\n" +
+	"\x04blob\x18\x03 \x01(\v2\x14.argon.v1.BackupBlobR\x04blob\x12!\n" +
+	"\fallow_damage\x18\x04 \x01(\bR\vallowDamage\x12\x16\n" +
+	"\x06filled\x18\x05 \x01(\fR\x06filled\x12\x1d\n" +
+	"\n" +
+	"done_bytes\x18\x06 \x01(\x04R\tdoneBytes\x12\x18\n" +
+	"\aproblem\x18\a \x01(\tR\aproblem\x12\x18\n" +
+	"\adamaged\x18\b \x01(\bR\adamaged\"\xec\x01\n" +
 	"\bRbdImage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\tR\x05store\x12-\n" +
@@ -1985,7 +2316,7 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	" \x01(\bR\x05based\x12\x1a\n" +
 	"\bretiring\x18\v \x01(\bR\bretiring\x12\x16\n" +
 	"\x06moving\x18\f \x01(\bR\x06moving\x12\x12\n" +
-	"\x04disk\x18\r \x01(\tR\x04disk\"\xb2\x04\n" +
+	"\x04disk\x18\r \x01(\tR\x04disk\"\x80\x05\n" +
 	"\bSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12-\n" +
@@ -2005,7 +2336,9 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	" \x03(\v2\x1e.argon.v1.Snapshot.LabelsEntryR\x06labels\x12\x1a\n" +
 	"\bremoving\x18\v \x01(\bR\bremoving\x12?\n" +
 	"\vconsistency\x18\f \x01(\x0e2\x1d.argon.v1.SnapshotConsistencyR\vconsistency\x128\n" +
-	"\rtemporary_for\x18\r \x01(\v2\x13.argon.v1.DaemonRunR\ftemporaryFor\x1a9\n" +
+	"\rtemporary_for\x18\r \x01(\v2\x13.argon.v1.DaemonRunR\ftemporaryFor\x12\"\n" +
+	"\rbackup_job_id\x18\x0e \x01(\tR\vbackupJobId\x12(\n" +
+	"\x10backup_target_id\x18\x0f \x01(\tR\x0ebackupTargetId\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"?\n" +
@@ -2124,7 +2457,7 @@ func file_argon_v1_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_argon_v1_volume_proto_goTypes = []any{
 	(RbdImageState)(0),            // 0: argon.v1.RbdImageState
 	(VolumeTrust)(0),              // 1: argon.v1.VolumeTrust
@@ -2135,57 +2468,63 @@ var file_argon_v1_volume_proto_goTypes = []any{
 	(SnapshotState)(0),            // 6: argon.v1.SnapshotState
 	(VolumeCondition)(0),          // 7: argon.v1.VolumeCondition
 	(*Volume)(nil),                // 8: argon.v1.Volume
-	(*RbdImage)(nil),              // 9: argon.v1.RbdImage
-	(*VolumeMove)(nil),            // 10: argon.v1.VolumeMove
-	(*Storage)(nil),               // 11: argon.v1.Storage
-	(*Replica)(nil),               // 12: argon.v1.Replica
-	(*Snapshot)(nil),              // 13: argon.v1.Snapshot
-	(*DaemonRun)(nil),             // 14: argon.v1.DaemonRun
-	(*Base)(nil),                  // 15: argon.v1.Base
-	(*Scrub)(nil),                 // 16: argon.v1.Scrub
-	(*Attachment)(nil),            // 17: argon.v1.Attachment
-	(*VolumeStatus)(nil),          // 18: argon.v1.VolumeStatus
-	(*ResyncProgress)(nil),        // 19: argon.v1.ResyncProgress
-	(*ReplicaUsage)(nil),          // 20: argon.v1.ReplicaUsage
-	nil,                           // 21: argon.v1.Storage.ServerLabelsEntry
-	nil,                           // 22: argon.v1.Snapshot.LabelsEntry
-	(*Meta)(nil),                  // 23: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 24: google.protobuf.Timestamp
+	(*ByteRange)(nil),             // 9: argon.v1.ByteRange
+	(*BackupBlob)(nil),            // 10: argon.v1.BackupBlob
+	(*VolumeRestore)(nil),         // 11: argon.v1.VolumeRestore
+	(*RbdImage)(nil),              // 12: argon.v1.RbdImage
+	(*VolumeMove)(nil),            // 13: argon.v1.VolumeMove
+	(*Storage)(nil),               // 14: argon.v1.Storage
+	(*Replica)(nil),               // 15: argon.v1.Replica
+	(*Snapshot)(nil),              // 16: argon.v1.Snapshot
+	(*DaemonRun)(nil),             // 17: argon.v1.DaemonRun
+	(*Base)(nil),                  // 18: argon.v1.Base
+	(*Scrub)(nil),                 // 19: argon.v1.Scrub
+	(*Attachment)(nil),            // 20: argon.v1.Attachment
+	(*VolumeStatus)(nil),          // 21: argon.v1.VolumeStatus
+	(*ResyncProgress)(nil),        // 22: argon.v1.ResyncProgress
+	(*ReplicaUsage)(nil),          // 23: argon.v1.ReplicaUsage
+	nil,                           // 24: argon.v1.Storage.ServerLabelsEntry
+	nil,                           // 25: argon.v1.Snapshot.LabelsEntry
+	(*Meta)(nil),                  // 26: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 27: google.protobuf.Timestamp
 }
 var file_argon_v1_volume_proto_depIdxs = []int32{
-	23, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
-	12, // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica
-	17, // 2: argon.v1.Volume.attachment:type_name -> argon.v1.Attachment
-	13, // 3: argon.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
-	15, // 4: argon.v1.Volume.base:type_name -> argon.v1.Base
-	16, // 5: argon.v1.Volume.scrub:type_name -> argon.v1.Scrub
+	26, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
+	15, // 1: argon.v1.Volume.replicas:type_name -> argon.v1.Replica
+	20, // 2: argon.v1.Volume.attachment:type_name -> argon.v1.Attachment
+	16, // 3: argon.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
+	18, // 4: argon.v1.Volume.base:type_name -> argon.v1.Base
+	19, // 5: argon.v1.Volume.scrub:type_name -> argon.v1.Scrub
 	3,  // 6: argon.v1.Volume.store:type_name -> argon.v1.VolumeStore
 	2,  // 7: argon.v1.Volume.medium:type_name -> argon.v1.Medium
 	1,  // 8: argon.v1.Volume.trust:type_name -> argon.v1.VolumeTrust
-	11, // 9: argon.v1.Volume.storage:type_name -> argon.v1.Storage
-	14, // 10: argon.v1.Volume.temporary_for:type_name -> argon.v1.DaemonRun
-	9,  // 11: argon.v1.Volume.rbd_images:type_name -> argon.v1.RbdImage
-	10, // 12: argon.v1.Volume.move:type_name -> argon.v1.VolumeMove
-	0,  // 13: argon.v1.RbdImage.state:type_name -> argon.v1.RbdImageState
-	21, // 14: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
-	4,  // 15: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
-	24, // 16: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
-	6,  // 17: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
-	24, // 18: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
-	22, // 19: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
-	5,  // 20: argon.v1.Snapshot.consistency:type_name -> argon.v1.SnapshotConsistency
-	14, // 21: argon.v1.Snapshot.temporary_for:type_name -> argon.v1.DaemonRun
-	24, // 22: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
-	24, // 23: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
-	7,  // 24: argon.v1.VolumeStatus.condition:type_name -> argon.v1.VolumeCondition
-	19, // 25: argon.v1.VolumeStatus.resyncs:type_name -> argon.v1.ResyncProgress
-	24, // 26: argon.v1.VolumeStatus.updated:type_name -> google.protobuf.Timestamp
-	24, // 27: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
-	28, // [28:28] is the sub-list for method output_type
-	28, // [28:28] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	14, // 9: argon.v1.Volume.storage:type_name -> argon.v1.Storage
+	17, // 10: argon.v1.Volume.temporary_for:type_name -> argon.v1.DaemonRun
+	12, // 11: argon.v1.Volume.rbd_images:type_name -> argon.v1.RbdImage
+	13, // 12: argon.v1.Volume.move:type_name -> argon.v1.VolumeMove
+	11, // 13: argon.v1.Volume.restore:type_name -> argon.v1.VolumeRestore
+	9,  // 14: argon.v1.Volume.lost_ranges:type_name -> argon.v1.ByteRange
+	10, // 15: argon.v1.VolumeRestore.blob:type_name -> argon.v1.BackupBlob
+	0,  // 16: argon.v1.RbdImage.state:type_name -> argon.v1.RbdImageState
+	24, // 17: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
+	4,  // 18: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
+	27, // 19: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
+	6,  // 20: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
+	27, // 21: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
+	25, // 22: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
+	5,  // 23: argon.v1.Snapshot.consistency:type_name -> argon.v1.SnapshotConsistency
+	17, // 24: argon.v1.Snapshot.temporary_for:type_name -> argon.v1.DaemonRun
+	27, // 25: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
+	27, // 26: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
+	7,  // 27: argon.v1.VolumeStatus.condition:type_name -> argon.v1.VolumeCondition
+	22, // 28: argon.v1.VolumeStatus.resyncs:type_name -> argon.v1.ResyncProgress
+	27, // 29: argon.v1.VolumeStatus.updated:type_name -> google.protobuf.Timestamp
+	27, // 30: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
+	31, // [31:31] is the sub-list for method output_type
+	31, // [31:31] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_proto_init() }
@@ -2200,7 +2539,7 @@ func file_argon_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_proto_rawDesc), len(file_argon_v1_volume_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   15,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

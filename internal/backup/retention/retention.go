@@ -1,0 +1,98 @@
+// Package retention decides which backups are the latest and which have expired. Its functions are
+// pure, and never compare a backup's time with the current time. A wrong clock, or a long period
+// without backups, therefore cannot expire everything.
+package retention
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// Series identifies the backups that one cluster has made of one subject. Their sequence numbers order
+// them.
+type Series struct{ ClusterID, ProjectID, Subject string }
+
+// SeriesOf returns the series to which a backup belongs.
+func SeriesOf(b *argonv1.Backup) Series {
+	return Series{b.GetClusterId(), b.GetProjectId(), record.FormatSubject(b.GetSubject())}
+}
+
+func newestFirst(a, b *argonv1.Backup) int {
+	return cmp.Or(cmp.Compare(b.GetSequence(), a.GetSequence()), cmp.Compare(b.GetId(), a.GetId()))
+}
+
+// Latest returns the most recent backup that matches, or nil. Only backups of different series are
+// compared by their times.
+func Latest(backups []*argonv1.Backup, match func(*argonv1.Backup) bool) (latest *argonv1.Backup) {
+	heads := map[Series]*argonv1.Backup{}
+	for _, b := range backups {
+		if match(b) && (heads[SeriesOf(b)] == nil || newestFirst(b, heads[SeriesOf(b)]) < 0) {
+			heads[SeriesOf(b)] = b
+		}
+	}
+	for _, b := range heads {
+		if latest == nil || b.GetTime().AsTime().After(latest.GetTime().AsTime()) {
+			latest = b
+		}
+	}
+	return latest
+}
+
+// Expired returns the backups that no rule keeps, in their original order. The rules apply to each
+// series separately, and always keep its latest backup. Damaged backups, given by ID, never displace
+// intact ones. Without rules, nothing expires.
+func Expired(backups []*argonv1.Backup, keep *argonv1.BackupRetention, zone *time.Location, damaged []string) []*argonv1.Backup {
+	if proto.Size(keep) == 0 {
+		return nil
+	}
+	series := map[Series][]*argonv1.Backup{}
+	for _, b := range backups {
+		series[SeriesOf(b)] = append(series[SeriesOf(b)], b)
+	}
+	kept := map[*argonv1.Backup]bool{}
+	for _, all := range series {
+		slices.SortFunc(all, newestFirst)
+		intact := slices.DeleteFunc(slices.Clone(all), func(b *argonv1.Backup) bool { return slices.Contains(damaged, b.GetId()) })
+		for _, r := range rules(keep, zone) {
+			r.apply(all, kept)
+			r.apply(intact, kept)
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(backups), func(b *argonv1.Backup) bool { return kept[b] })
+}
+
+// rule keeps the latest backup of each of count periods.
+type rule struct {
+	count  uint32
+	period func(*argonv1.Backup) string
+}
+
+func rules(keep *argonv1.BackupRetention, zone *time.Location) []rule {
+	format := func(layout string) func(*argonv1.Backup) string {
+		return func(b *argonv1.Backup) string { return b.GetTime().AsTime().In(zone).Format(layout) }
+	}
+	return []rule{
+		{max(1, keep.GetLast()), (*argonv1.Backup).GetId},
+		{keep.GetHourly(), format("2006-01-02 15 -0700")},
+		{keep.GetDaily(), format(time.DateOnly)},
+		{keep.GetWeekly(), func(b *argonv1.Backup) string { return fmt.Sprint(b.GetTime().AsTime().In(zone).ISOWeek()) }},
+		{keep.GetMonthly(), format("2006-01")},
+		{keep.GetYearly(), format("2006")},
+	}
+}
+
+func (r rule) apply(newestFirst []*argonv1.Backup, kept map[*argonv1.Backup]bool) {
+	seen := map[string]bool{}
+	for _, b := range newestFirst {
+		if period := r.period(b); !seen[period] && uint32(len(seen)) < r.count {
+			seen[period], kept[b] = true, true
+		}
+	}
+}
