@@ -126,6 +126,13 @@ func (l *launcher) disksOf(m *argonv1.Machine, h *argonv1.Hardware) (disks []hyp
 	return disks, nil
 }
 
+// diskSerial returns the serial number that a guest sees: the end of the volume ID, which is its
+// random part.
+func diskSerial(volumeID string) string {
+	const most = 20
+	return volumeID[max(0, len(volumeID)-most):]
+}
+
 // diskOf returns the guest disk for one of the machine's volumes that is attached on this server.
 func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Disk, error) {
 	disk, _, err := l.volumes.Disk(d.GetId(), m.GetMeta().GetId())
@@ -134,6 +141,7 @@ func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Dis
 	}
 	is := l.View.State().Volumes.Get(d.GetId())
 	disk.Slot, disk.Bus, disk.Bytes = int(d.GetSlot()), hardware.Disk(m.GetSpec(), is.GetMedium()), int64(is.GetFloppyBytes())
+	disk.Serial = diskSerial(cmp.Or(record.OriginalID(is), d.GetId()))
 	disk.Iothread = disk.Bus == hypervisor.VirtIO && hardware.Iothreads(m.GetSpec().GetModel())
 	return disk, nil
 }

@@ -66,7 +66,7 @@ func (cp *checkpoints) withMemory(ctx context.Context, m *argonv1.Machine, c *ar
 	if err != nil {
 		return err
 	}
-	r, err := checkpoint.NewReader(checkpoint.NewSource(ctx, dev), c.GetMeta().GetId())
+	r, err := checkpoint.NewReader(checkpoint.NewSource(ctx, dev), record.OriginalID(c))
 	if err == nil {
 		defer r.Close()
 		defer cp.table.setActivity(m.GetMeta().GetId(), "")

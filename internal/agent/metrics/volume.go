@@ -162,10 +162,7 @@ func (v *Volume) collect(of *argonv1.Volume, out chan<- prometheus.Metric) {
 	out <- gauge(volumeWaiting, waiting, project, name)
 	out <- gauge(volumeWanted, of.GetDesiredReplicas(), project, name)
 	out <- gauge(volumeInSync, len(record.InSyncSet(of)), project, name)
-	if movable, ok := attached.(interface{ Unwrap() volume.Attachment }); ok {
-		attached = movable.Unwrap()
-	}
-	copied, ok := attached.(counted)
+	copied, ok := innermost(attached).(counted)
 	if !ok {
 		return
 	}
@@ -185,4 +182,12 @@ func gauge[N number](d *prometheus.Desc, n N, labels ...string) prometheus.Metri
 
 func counter[N number](d *prometheus.Desc, n N, labels ...string) prometheus.Metric {
 	return prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n), labels...)
+}
+
+// innermost returns the store's own attachment, without the wrappers for moves and restores.
+func innermost(attached any) any {
+	if wrapper, ok := attached.(interface{ Unwrap() volume.Attachment }); ok {
+		return innermost(wrapper.Unwrap())
+	}
+	return attached
 }

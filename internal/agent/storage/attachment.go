@@ -56,14 +56,7 @@ func newAttachment(m volume.Attachment, server *nbd.Server, stop context.CancelF
 }
 
 func diskOf(volumeID, socket string) hypervisor.Disk {
-	return hypervisor.Disk{Socket: socket, Export: volumeID, Serial: serial(volumeID)}
-}
-
-// serial returns the disk serial number that a guest sees: the end of the volume ID, which is its
-// random part.
-func serial(volumeID string) string {
-	const most = 20
-	return volumeID[max(0, len(volumeID)-most):]
+	return hypervisor.Disk{Socket: socket, Export: volumeID}
 }
 
 // Disk implements agentvolume.Attachment.

@@ -20,7 +20,7 @@ type use uint8
 const (
 	unused use = iota
 	// forMaintenance means that no machine or client is using the volume, but its primary has work
-	// to do: a resync, snapshot, rollback, resize or scrub.
+	// to do: a resync, snapshot, rollback, resize, scrub, move or restore.
 	forMaintenance
 	// forConnection means that a client is connected to the volume (`argon volume connect`).
 	forConnection
@@ -266,7 +266,8 @@ func hasWork(st *catalog.State, v *argonv1.Volume) bool {
 	snapshotRequested := slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool {
 		return s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING
 	})
-	return behind || snapshotRequested || v.GetRollbackTo() != 0 || record.Growing(v) || record.ScrubPending(v) || v.GetMove() != nil
+	return behind || snapshotRequested || v.GetRollbackTo() != 0 || record.Growing(v) || record.ScrubPending(v) ||
+		v.GetMove() != nil || v.GetRestore() != nil
 }
 
 // inUse reports whether the volume is a disk of a machine that is assigned to a server.

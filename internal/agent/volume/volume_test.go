@@ -284,6 +284,7 @@ func TestShouldMaintain(t *testing.T) {
 		{"all snapshots are taken", func(_ *catalog.State, v *argonv1.Volume) {
 			v.Snapshots = []*argonv1.Snapshot{{State: argonv1.SnapshotState_SNAPSHOT_STATE_READY}}
 		}, ""},
+		{"restore requested", func(_ *catalog.State, v *argonv1.Volume) { v.Restore = &argonv1.VolumeRestore{} }, "b"},
 		{"rollback requested", func(_ *catalog.State, v *argonv1.Volume) { v.RollbackTo = 1 }, "b"},
 		{"resize requested", func(_ *catalog.State, v *argonv1.Volume) { v.DesiredSizeBytes = 1 }, "b"},
 		{"resize done", func(_ *catalog.State, v *argonv1.Volume) { v.DesiredSizeBytes, v.SizeBytes = 1, 1 }, ""},

@@ -59,6 +59,9 @@ func showVolume(ctx context.Context, sess *session.Session, c *client.Client, v 
 	for _, line := range v.GetActivity() {
 		fmt.Fprintln(sess.Out, "now: "+line)
 	}
+	for _, r := range v.GetVolume().GetLostRanges() {
+		fmt.Fprintf(sess.Out, "warning: bytes %d-%d may be missing data that could not be restored from a backup\n", r.GetStart(), r.GetEnd()-1)
+	}
 	if replicas := v.GetVolume().GetReplicas(); len(replicas) > 0 {
 		fmt.Fprintln(sess.Out)
 		if err := output.WriteTable(sheet, replicas, replicaColumns(sess, v, byID)); err != nil {

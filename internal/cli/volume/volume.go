@@ -160,6 +160,9 @@ func volumeHealth(v *argonv1.VolumeView) output.Cell {
 	if move := v.GetVolume().GetMove(); move != nil {
 		c.Text += " (moving to " + move.GetStore() + ")"
 	}
+	if r := v.GetVolume().GetRestore(); r != nil {
+		c.Text += fmt.Sprintf(" (restoring %d%%)", r.GetDoneBytes()*100/max(1, r.GetBlob().GetDataBytes()))
+	}
 	for _, r := range v.GetStatus().GetResyncs() {
 		if r.GetTotalBytes() > 0 {
 			c.Text += fmt.Sprintf(" (resync %d%%)", r.GetDoneBytes()*100/r.GetTotalBytes())

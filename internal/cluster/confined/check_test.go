@@ -333,3 +333,25 @@ func TestUnfencedFlags(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoreProgress(t *testing.T) {
+	st := fixture()
+	st.Volumes.Get("v-me").Restore, st.Volumes.Get("v-other").Restore = &argonv1.VolumeRestore{Target: "t"}, &argonv1.VolumeRestore{Target: "t"}
+	st.Volumes.Get("idle").Attachment = &argonv1.Attachment{ServerId: "me"}
+	for name, tt := range map[string]struct {
+		id      string
+		change  func(*volume)
+		allowed bool
+	}{
+		"progress":        {"v-me", func(v *volume) { v.Restore.Filled, v.Restore.Problem = []byte{1}, "slow" }, true},
+		"finish":          {"v-me", func(v *volume) { v.Restore, v.LostRanges = nil, []*argonv1.ByteRange{{End: 1}} }, true},
+		"another blob":    {"v-me", func(v *volume) { v.Restore.Blob = &argonv1.BackupBlob{Scope: "x"} }, false},
+		"huge bitmap":     {"v-me", func(v *volume) { v.Restore.Filled = make([]byte, 1<<20) }, false},
+		"not the primary": {"v-other", func(v *volume) { v.Restore = nil }, false},
+		"new restore":     {"idle", func(v *volume) { v.Restore = &argonv1.VolumeRestore{Target: "t"} }, false},
+	} {
+		if _, err := checkUpdate(st, "me", []named{edit(&st.Volumes, tt.id, tt.change)}); (err == nil) != tt.allowed {
+			t.Errorf("%s: got %v, want allowed = %v", name, err, tt.allowed)
+		}
+	}
+}

@@ -7,6 +7,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/restore"
 )
 
 const (
@@ -30,6 +31,7 @@ func (c checker) volume(was, is, next *argonv1.Volume) error {
 		}
 	case a.GetServerId() == c.caller:
 		primary(was, is, next)
+		restoreProgress(is, next)
 		c.addSnapshot(was, is, next)
 	case record.ForMaintenance(a) && is.GetAttachment().GetRequestedBy() == c.caller:
 		if c.machineUsing(was) != nil || c.mayAttachWithoutMachine(was) {
@@ -141,6 +143,24 @@ func primary(was, is, next *argonv1.Volume) {
 	}
 }
 
+// restoreProgress lets the primary report on a restore, or finish it. The primary must not choose the
+// blob, because the record entitles it to read that blob.
+func restoreProgress(is, next *argonv1.Volume) {
+	r, to := next.GetRestore(), is.GetRestore()
+	if r == nil || len(to.GetFilled()) > restore.MaxFilledBytes || len(to.GetProblem()) > restore.MaxProblemBytes ||
+		len(is.GetLostRanges()) > restore.MaxLostRanges {
+		return
+	}
+	r.Filled, r.DoneBytes, r.Problem, r.Damaged = to.GetFilled(), to.GetDoneBytes(), to.GetProblem(), to.GetDamaged()
+	next.LostRanges = nil
+	for _, lost := range is.GetLostRanges() {
+		next.LostRanges = append(next.LostRanges, &argonv1.ByteRange{Start: lost.GetStart(), End: lost.GetEnd()})
+	}
+	if to == nil {
+		next.Restore = nil
+	}
+}
+
 // addSnapshot validates an update that adds a snapshot to a volume. The primary may request one
 // snapshot for each checkpoint that it is taking.
 func (c checker) addSnapshot(was, is, next *argonv1.Volume) {
@@ -153,7 +173,7 @@ func (c checker) addSnapshot(was, is, next *argonv1.Volume) {
 	again := slices.ContainsFunc(was.GetSnapshots(), func(old *argonv1.Snapshot) bool { return old.GetGroup() == s.GetGroup() })
 	wellFormed := s.GetId() == max(was.GetNextSnapshotId(), 1) && s.GetName() == "checkpoint-"+strings.ToLower(s.GetGroup()) &&
 		s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING && checkReport(s, maxText) == nil
-	if taking && !again && wellFormed {
+	if taking && !again && wellFormed && was.GetRestore() == nil {
 		next.Snapshots, next.NextSnapshotId = append(next.Snapshots, s), s.GetId()+1
 	}
 }

@@ -6,11 +6,14 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/ceph/rbd"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
+	"github.com/argon-cluster/argon/internal/volume/restore"
 )
 
 const (
@@ -60,6 +63,31 @@ func distrustStoreState(v *argonv1.Volume) {
 	}
 }
 
+// abortRestore ends a volume's restore from a backup. The restore may have finished after the catalog
+// was saved, and a workload may have written to the volume, which must be neither filled nor removed.
+func abortRestore(v *argonv1.Volume) {
+	if v.BackupJobId = ""; v.GetRestore() != nil {
+		restore.Abort(v)
+	}
+}
+
+// failRestoreJobs keeps restore jobs from running a second time, which could replace newer data.
+func (r *Recovery) failRestoreJobs(ctx context.Context, store *catalog.Store) error {
+	for id, saved := range r.State.BackupJobs.All() {
+		if !record.JobActive(saved) || saved.GetType() != record.JobRestore && saved.GetType() != record.JobRecover {
+			continue
+		}
+		_, err := store.BackupJobs.Update(ctx, id, func(j *argonv1.BackupJob) error {
+			j.State, j.Result, j.Ended = record.JobFailed, "the cluster was recovered from an older catalog", timestamppb.New(r.opts.Now())
+			return nil
+		})
+		if err != nil {
+			return fmt.Errorf("end restore job %s: %w", id, err)
+		}
+	}
+	return nil
+}
+
 // advanceGenerations raises the generation of every volume in the restored catalog, and calls
 // markUnclean on each volume.
 //
@@ -77,7 +105,9 @@ func (r *Recovery) advanceGenerations(ctx context.Context, store *catalog.Store)
 			}
 			markUnclean(v)
 			distrustStoreState(v)
+			abortRestore(v)
 			v.Generation = restoredGeneration(v.GetGeneration(), now)
+			v.HistoryId = v.GetGeneration()
 			txn.Put(v)
 		}
 		if err := txn.Commit(ctx); err != nil {

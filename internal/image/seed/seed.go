@@ -16,6 +16,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 const (
@@ -131,7 +132,7 @@ type File struct {
 func Files(m *argonv1.Machine, mounts ...[]string) ([]File, error) {
 	b := m.GetSpec().GetCloudInit()
 	meta, err := yaml.Marshal(map[string]any{
-		"instance-id":    fmt.Sprintf("%s-%d", m.GetMeta().GetId(), b.GetRevision()),
+		"instance-id":    fmt.Sprintf("%s-%d", record.OriginalID(m), b.GetRevision()),
 		"local-hostname": m.GetMeta().GetName(),
 	})
 	if err != nil {

@@ -259,6 +259,7 @@ func Promote(v *argonv1.Volume, m Member, sealed uint64, now time.Time) error {
 	}
 	v.Epoch = max(v.GetEpoch(), sealed) + 1
 	v.Generation++
+	v.HistoryId = v.GetGeneration() // Generations are never reused.
 	v.Attachment = nil
 	v.Clean = false
 	return nil

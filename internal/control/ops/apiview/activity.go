@@ -48,6 +48,12 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 	} else if m != nil {
 		addLine("moving to store %s: %s", m.GetStore(), cmp.Or(driver.ImageProblem(v), m.GetProblem(), "preparing the target"))
 	}
+	if r := v.GetRestore(); r != nil {
+		addLine("restoring backup %s: %s", r.GetBackupId(), progress(r.GetDoneBytes(), r.GetBlob().GetDataBytes(), nil, nil))
+		if r.GetProblem() != "" {
+			addLine("the restore is retrying: %s", r.GetProblem())
+		}
+	}
 	if record.Growing(v) {
 		addLine("growing to %s", humanize.IBytes(v.GetDesiredSizeBytes()))
 	}

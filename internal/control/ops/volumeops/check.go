@@ -75,12 +75,25 @@ func CheckFree(st *catalog.State, v *argonv1.Volume, what string) error {
 }
 
 // CheckNotInternal returns an error if the volume is an internal one that stores a checkpoint's
-// memory.
+// memory, or if a restore job has yet to hand it over.
 func CheckNotInternal(st *catalog.State, v *argonv1.Volume, what string) error {
+	if id := v.GetBackupJobId(); id != "" {
+		return ops.Errorf(ops.ReasonInUse, "%s: %s belongs to restore job %s: wait for the job, or cancel it", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, id)
+	}
 	if id := v.GetCheckpointId(); id != "" {
 		return ops.Errorf(ops.ReasonInUse, "%s: %s holds the memory of checkpoint %s and is removed with it", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, cmp.Or(st.Checkpoints.Get(id).GetMeta().GetName(), id))
 	}
 	return nil
+}
+
+// checkRestored returns an error if a restore from a backup is still working on the volume.
+func checkRestored(v *argonv1.Volume, what string) error {
+	if v.GetRestore() == nil && v.GetBackupJobId() == "" {
+		return nil
+	}
+	name := v.GetMeta().GetName()
+	return ops.Errorf(ops.ReasonBusy, "%s: %s is still being restored from a backup: wait for the restore to finish", what, ops.Resource{Kind: "volume", Name: name}).
+		Suggest(ops.Remedy(ops.ActionShow, "volume", name))
 }
 
 // CheckUnused is like CheckFree, but also returns an error if a client is connected to the volume.

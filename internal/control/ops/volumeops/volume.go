@@ -507,6 +507,9 @@ func (s Volumes) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 		if !facts.Complete {
 			return ops.Errorf(ops.ReasonUnsuitable, "the replica of %s on server %s is incomplete because a resync never finished or its disk failed: choose another replica", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
 		}
+		if v.GetRestore() != nil && !record.InSync(r) {
+			return ops.Errorf(ops.ReasonUnsuitable, "the replica of %s on server %s has missed part of a running restore: restore the backup again instead", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
+		}
 		lost = describeLoss(v, r, facts)
 		promoted = proto.CloneOf(v)
 		if err := mirror.Promote(promoted, mirror.Member{ID: r.GetId(), Incarnation: facts.Incarnation}, facts.Sealed, s.Parts.Now()); err != nil {

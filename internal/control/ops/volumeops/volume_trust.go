@@ -1,6 +1,7 @@
 package volumeops
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -35,7 +36,7 @@ func planTrust(st *catalog.State, v *argonv1.Volume) error {
 	if v.GetAttachment().GetConnected() {
 		return ops.Errorf(ops.ReasonInUse, "cannot trust %s: a client is connected; end the connection, import or export first", is)
 	}
-	if err := CheckImportComplete(v); err != nil {
+	if err := cmp.Or(CheckImportComplete(v), checkRestored(v, "cannot trust")); err != nil {
 		return err
 	}
 	v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED
@@ -78,7 +79,11 @@ func distrust(ctx context.Context, p *ops.Parts, id string) error {
 func CheckTrustedVolumes(st *catalog.State, g *argonv1.App) error {
 	for _, place := range apps.Slots(st, g) {
 		for _, mount := range g.GetSpec().GetVolumes() {
-			if v, ok := ops.ByName(&st.Volumes, apps.VolumeName(mount, place.Number)); ok && !record.Trusted(v) {
+			v, ok := ops.ByName(&st.Volumes, apps.VolumeName(mount, place.Number))
+			if v.GetBackupJobId() != "" {
+				return CheckNotInternal(st, v, "cannot mount")
+			}
+			if ok && !record.Trusted(v) {
 				return ops.Errorf(ops.ReasonUnsuitable, "%s: %w", ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}, record.UntrustedError(v)).
 					Suggest(ops.Remedy(ops.ActionTrust, "volume", v.GetMeta().GetName()))
 			}

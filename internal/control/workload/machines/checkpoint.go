@@ -93,6 +93,8 @@ func NewCheckpoint(st *catalog.State, m *argonv1.Machine, name string, purpose a
 				return nil, nil, fmt.Errorf("disk %s is %s and does not support snapshots", v.GetMeta().GetName(), driver.For(v).Description().Name)
 			} else if v.GetMove() != nil {
 				return nil, nil, fmt.Errorf("disk %s is moving to another store", v.GetMeta().GetName())
+			} else if v.GetRestore() != nil {
+				return nil, nil, fmt.Errorf("disk %s is still being restored from a backup", v.GetMeta().GetName())
 			}
 		}
 	}
