@@ -17,6 +17,7 @@ BUF     := $(GO) tool -modfile=tools/buf/go.mod buf
 GUEST   := build/tiny.img
 PROGRAM := build/program
 DEMO_GUEST := build/nfs.img
+SEAWEEDFS := build/seaweedfs/bin/weed
 WEB_MODULES := web/node_modules/.package-lock.json
 
 # Dependencies missing from a fresh Debian install, as PROOF=PACKAGE for scripts/need.sh.
@@ -26,7 +27,7 @@ GUEST_NEEDS := cpio=cpio mkfs.ext4=e2fsprogs sfdisk=fdisk grub-mkimage=grub-comm
 TEST_NEEDS  := nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio losetup=mount bzip2=bzip2 curl=curl nft=nftables iptables-legacy=iptables \
 	/usr/share/OVMF/OVMF_CODE_4M.fd=ovmf swtpm=swtpm /usr/lib/memtest86+/memtest86+x64.iso=memtest86+ \
 	virsh=libvirt-clients mkfs.xfs=xfsprogs mkfs.btrfs=btrfs-progs runc=runc catatonit=catatonit busybox=busybox-static \
-	/lib/systemd/systemd-networkd=systemd
+	/lib/systemd/systemd-networkd=systemd sshd=openssh-server
 # Dependencies of the race detector and of the guest images for the larger test tiers.
 CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fakeroot=fakeroot ssh=openssh-client \
 	mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin xorriso=xorriso \
@@ -106,9 +107,13 @@ needs-ci:
 	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(TEST_NEEDS) $(CI_NEEDS) $(CEPH_NEEDS)
 
 .PHONY: needs-long
-needs-long: needs-ci
+needs-long: needs-ci $(SEAWEEDFS)
 	@scripts/need.sh $(EMULATOR_NEEDS) pebble=pebble podman=podman
 	@scripts/need.sh keepalived=keepalived ufw=ufw firewalld=firewalld
+
+$(SEAWEEDFS):
+	@command -v micromamba >/dev/null || { echo "need: install micromamba, or copy the weed binary of SeaweedFS to $@" >&2; exit 1; }
+	micromamba create --yes --quiet --prefix $(abspath build/seaweedfs) --channel conda-forge seaweedfs=4.18
 
 .PHONY: needs-ceph
 needs-ceph: ## Install Ceph and nbdkit, the optional baselines for make bench
@@ -163,6 +168,7 @@ test-long: needs-long web-deps build $(GUEST) test-race ## Run race, soak, insta
 	$(GO) test -json -timeout 30m ./internal/volume/mirror/sim -run TestSeeds -seeds 2000 | $(REPORT)
 	go test -json -race -count 1 ./test/soak -run '^TestSoak$$' | $(REPORT)
 	$(GO) test -json -count 1 -timeout 30m ./test/install | $(REPORT)
+	$(GO) test -json -count 1 ./internal/backup/target -seaweedfs $(abspath $(SEAWEEDFS)) | $(REPORT)
 	$(E2E) -timeout 360m -tier long | $(REPORT)
 
 .PHONY: test-lag

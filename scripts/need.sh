@@ -44,3 +44,7 @@ fi
 if [[ " ${missing[*]} " == *" nfs-ganesha-vfs "* && -d /run/systemd/system ]]; then
 	systemctl disable --now nfs-ganesha.service
 fi
+# This package starts an SSH server on the host. The tests run their own on loopback.
+if [[ " ${missing[*]} " == *" openssh-server "* && -d /run/systemd/system ]]; then
+	systemctl disable --now ssh.socket ssh.service
+fi

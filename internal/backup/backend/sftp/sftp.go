@@ -12,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pkg/sftp"
 	"golang.org/x/crypto/ssh"
 
 	"github.com/argon-cluster/argon/internal/backup/backend"
@@ -110,6 +109,10 @@ func (c *connector) session(ctx context.Context) (*session, error) {
 	}
 	c.current = s
 	c.watchers.Go(func() {
+		_ = s.lister.Wait()
+		s.close()
+	})
+	c.watchers.Go(func() {
 		_ = s.client.Wait()
 		s.close()
 		c.mu.Lock()
@@ -175,7 +178,7 @@ func (c *connector) login(ctx context.Context, algorithms []string) (*session, e
 		User: c.config.User, Auth: c.auth, HostKeyCallback: c.checkHostKey, HostKeyAlgorithms: algorithms,
 	})
 	if err == nil {
-		s.client, err = sftp.NewClient(ssh.NewClient(transport, channels, requests), sftp.UseConcurrentWrites(true))
+		err = s.start(ssh.NewClient(transport, channels, requests))
 	}
 	switch {
 	case err == nil:
