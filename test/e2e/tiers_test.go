@@ -70,7 +70,9 @@ var longTier = []string{
 	// These tests take the console through several failovers and certificate renewals.
 	"TestConsoleIP", "TestConsoleIPFamilies", "TestConsoleCertificate",
 	// These tests drive a browser for several minutes.
-	"TestWebScenario", "TestWebScale", "TestWebCompose",
+	"TestWebScenario", "TestWebScale", "TestWebCompose", "TestWebBackups",
+	// This test needs SeaweedFS.
+	"TestBackupRemoteTargets",
 	// Outages that last for minutes in total.
 	"TestOutages", "TestShareFailover",
 }

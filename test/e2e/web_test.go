@@ -32,6 +32,17 @@ func TestWebScale(t *testing.T) {
 	runPlaywright(harness.Up(t, devcluster.Options{Servers: 1}), "scale")
 }
 
+// TestWebBackups manages targets and policies, and backs up and restores a volume, in a browser.
+func TestWebBackups(t *testing.T) {
+	files, image, target := t.TempDir(), filepath.Join(t.TempDir(), "data.raw"), t.TempDir()
+	must(t, os.Mkdir(filepath.Join(files, "etc"), 0o700))
+	must(t, os.WriteFile(filepath.Join(files, "etc", "motd"), []byte("hello"), 0o600))
+	run(t, "mkfs.ext4", "-q", "-d", files, image, "16M")
+	c := harness.Up(t, devcluster.Options{Servers: 1})
+	c.Argon(c.S(1), "volume", "import", "data", image)
+	runPlaywright(c, "backups", "ARGON_TEST_TARGET="+target)
+}
+
 // runPlaywright runs web/tests/SPEC.spec.ts against the cluster's console IP.
 func runPlaywright(c *harness.Cluster, spec string, env ...string) {
 	t := c.T

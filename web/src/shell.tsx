@@ -9,6 +9,7 @@ import { AccountPage } from "@/pages/access/account";
 import { AccessPage } from "@/pages/access/page";
 import { AppPage } from "@/pages/apps/detail";
 import { AppsPage } from "@/pages/apps/list";
+import { BackupsPage } from "@/pages/backups/page";
 import { CreateMachinePage } from "@/pages/machines/create";
 import { MachinePage } from "@/pages/machines/detail";
 import { MachinesPage } from "@/pages/machines/list";
@@ -54,6 +55,8 @@ function route(path: string) {
       return <StoragePage />;
     case "networks":
       return <NetworksPage />;
+    case "backups":
+      return <BackupsPage />;
     case "servers":
       return name ? <ServerPage {...object} /> : <ServersPage />;
     case "tasks":
@@ -122,6 +125,7 @@ function Sidebar() {
         <NavLink to="apps" label="Apps" total={live.app.visible.length} />
         <NavLink to="storage" label="Storage" />
         <NavLink to="networks" label="Networks" />
+        <NavLink to="backups" label="Backups" />
         <hr />
         <NavLink to="servers" label="Servers" total={live.server.all.length} />
         <NavLink to="tasks" label="Tasks" total={runningTasks().length} />

@@ -1,6 +1,7 @@
 import { AccessService } from "@/gen/argon/v1/access_service_pb";
 import { AppService } from "@/gen/argon/v1/app_service_pb";
 import { AuthService } from "@/gen/argon/v1/auth_service_pb";
+import { BackupService } from "@/gen/argon/v1/backup_service_pb";
 import { CheckpointService } from "@/gen/argon/v1/checkpoint_service_pb";
 import { ClusterService } from "@/gen/argon/v1/cluster_service_pb";
 import { DevicePoolService } from "@/gen/argon/v1/device_pool_service_pb";
@@ -27,6 +28,7 @@ export const rpc = {
   access: AccessService.method,
   app: AppService.method,
   auth: AuthService.method,
+  backup: BackupService.method,
   checkpoint: CheckpointService.method,
   cluster: ClusterService.method,
   devicePool: DevicePoolService.method,

@@ -48,3 +48,12 @@ export function relative(seconds: number): string {
 export function shellQuote(word: string): string {
   return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
 }
+
+export const secondsPer: Record<string, bigint> = { d: 86400n, h: 3600n, m: 60n, s: 1n };
+
+/** Formats a duration for a form field, without rounding. */
+export function exactDuration(seconds?: bigint): string {
+  if (!seconds) return "";
+  const [unit, length] = Object.entries(secondsPer).find(([, length]) => seconds % length === 0n)!;
+  return `${seconds / length}${unit}`;
+}

@@ -1,5 +1,7 @@
 // These functions parse form input in the syntax of the CLI. They throw errors that are shown in the form.
 
+import { secondsPer } from "@/lib/format";
+
 export const lines = (text: string) =>
   text
     .split("\n")
@@ -81,4 +83,18 @@ export function removedKeys(before: string[], after: string): string[] {
   const key = (line: string) => line.split("=")[0];
   const kept = new Set(lines(after).map(key));
   return before.map(key).filter((k) => !kept.has(k));
+}
+
+/** Parses a duration such as "30s" or "7d". Empty input gives undefined. */
+export function parseDuration(text: string) {
+  if (!text) return undefined;
+  const [amount, unit] = match(text, /^(\d+)([smhd])$/, "duration", "a number and a unit, such as 30s, 2m or 1h");
+  return { seconds: BigInt(amount) * secondsPer[unit] };
+}
+
+/** Parses a time in the browser's time zone, or in RFC 3339 format. */
+export function parseTime(text: string): Date {
+  const date = new Date(/^\d{4}-\d\d-\d\d[ T]\d\d:/.test(text) ? text.replace(" ", "T") : NaN);
+  if (isNaN(date.getTime())) throw new Error(`Invalid time "${text}" (want YYYY-MM-DD HH:MM).`);
+  return date;
 }

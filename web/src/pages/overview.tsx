@@ -158,6 +158,14 @@ export function OverviewPage() {
           good="running"
         />
         <Stat label="Volumes" to="/storage" states={live.volume.visible.map(volumeState)} good="healthy" />
+        {can(rpc.backup.listBackupPolicies) && (
+          <a class="card" href={href("/backups/policies")}>
+            <span class="muted">Backup policies</span>
+            <span>
+              <strong>{status.withoutBackupTotal}</strong> <span class="muted">not covered</span>
+            </span>
+          </a>
+        )}
       </div>
       <Card title="Servers by zone">
         <Table label="servers" rows={serversByZone()} columns={serverColumns} />

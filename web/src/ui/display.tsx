@@ -9,11 +9,11 @@ import { toast, toastError } from "@/ui/toast";
 export type Tone = "good" | "warn" | "bad" | "busy" | "idle";
 
 const tones: Record<string, Tone> = {};
-for (const state of ["running", "healthy", "up", "in sync", "ready", "succeeded", "active", "allow"])
+for (const state of ["running", "healthy", "up", "in sync", "ready", "succeeded", "active", "allow", "quiesced"])
   tones[state] = "good";
 for (const state of ["pending", "paused", "degraded", "out of sync", "drained", "warning", "unhealthy"])
   tones[state] = "warn";
-for (const state of ["failed", "down", "unavailable", "denied", "deny", "error"]) tones[state] = "bad";
+for (const state of ["failed", "down", "unavailable", "denied", "deny", "error", "damaged"]) tones[state] = "bad";
 
 /** Colors a state. States in progress, such as "starting", are recognized by their suffix. */
 export const toneOf = (state: string): Tone => tones[state] ?? (state.endsWith("ing") ? "busy" : "idle");

@@ -4,6 +4,7 @@ const paths = {
   apps: "M8 1l6 3v8l-6 3-6-3V4zM2 4l6 3 6-3M8 7v8",
   storage: "M2 4c0-3 12-3 12 0S2 7 2 4v8c0 3 12 3 12 0V4M2 8c0 3 12 3 12 0",
   networks: "M6 1h4v4H6zM1 11h4v4H1zM11 11h4v4h-4zM8 5v3M3 11V8h10v3",
+  backups: "M1.5 2.5h13v3h-13zM2.5 5.5v8h11v-8M6 8.5h4",
   servers: "M2 2h12v5H2zM2 9h12v5H2zM4.5 4.5h1M4.5 11.5h1",
   tasks: "M2 4l1.5 1.5L6 3M9 4h5M2 11l1.5 1.5L6 10M9 11h5",
   access: "M8 1l6 2v5c0 4-3 6-6 7-3-1-6-3-6-7V3zM6 8l1.5 1.5L10 6",

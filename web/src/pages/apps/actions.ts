@@ -7,6 +7,7 @@ import { lines, match, parsePublishedPorts, parseSize, removedKeys } from "@/lib
 import { href, leave, navigate, pathOf } from "@/lib/router";
 import { lifecycleFields, parseHealthCheck, parseLifecycle } from "@/pages/apps/lifecycle";
 import { parseRuntimeOptions, runtimeFields } from "@/pages/apps/options";
+import { backUp } from "@/pages/backups/actions";
 import { imagesOfFormat } from "@/pages/storage/images";
 import { pullField, resolveImage } from "@/pages/storage/registries";
 
@@ -191,6 +192,7 @@ export function appMenu(app: Live<"app">): Actions {
         ...on(app, "Restart", "app restart"),
         description: "Instances restart one at a time.",
       }),
+    backUp("app", app),
     action(rpc.app.removeApp, {
       ...on(app, "Remove", "app rm --force"),
       danger: `${danger} The app's revisions and logs are deleted. Its volumes are kept.`,

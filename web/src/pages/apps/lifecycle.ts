@@ -2,7 +2,7 @@ import { type AppDependency, DependencyCondition, UpdateOrder } from "@/gen/argo
 import { type AppView } from "@/gen/argon/v1/app_service_pb";
 import { type Field, type Values } from "@/lib/action";
 import { enumName } from "@/lib/format";
-import { lines, match, parseEnum } from "@/lib/parse";
+import { lines, match, parseEnum, parseDuration } from "@/lib/parse";
 
 /** Returns the form fields for the health check, the update order and dependencies. */
 export function lifecycleFields(job: boolean): Record<string, Field> {
@@ -31,12 +31,6 @@ export function lifecycleFields(job: boolean): Record<string, Field> {
     },
     dependsOn: { label: "Depends on", type: "list", flag: "depends-on", hint: "APP[:healthy|:completed][,optional]" },
   };
-}
-
-function parseDuration(text: string) {
-  if (!text) return undefined;
-  const [amount, unit] = match(text, /^(\d+)([sm])$/, "duration", "seconds or minutes, such as 30s or 2m");
-  return { seconds: BigInt(amount) * (unit === "m" ? 60n : 1n) };
 }
 
 export function parseHealthCheck(v: Values) {

@@ -16,6 +16,7 @@ import { bytes, enumName, exactSize } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { parseSize } from "@/lib/parse";
 import { leave, pathOf } from "@/lib/router";
+import { backUp } from "@/pages/backups/actions";
 import { convertTemplate, editScheduling } from "@/pages/machines/scheduling";
 import { Bullets, Failure } from "@/ui/display";
 
@@ -179,6 +180,7 @@ export function machineMenu(m: Live<"machine">): Actions {
     edit(m),
     action(rpc.machine.setMachine, labelEditor(m, "machine")),
     editScheduling(m),
+    backUp("machine", m, { running }),
     !m.record.spec?.template && copy(m),
     ["stopped", "template"].includes(machineState(m.record)) && convertTemplate(m),
     running && action(rpc.machine.pauseMachine, { ...on(m, "Pause", "machine pause"), immediate: true }),

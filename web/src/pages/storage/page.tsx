@@ -16,6 +16,7 @@ import {
 } from "@/lib/action";
 import { enumName, exactSize } from "@/lib/format";
 import { lines, parseSize } from "@/lib/parse";
+import { backUp } from "@/pages/backups/actions";
 import { machineState } from "@/pages/machines/actions";
 import { seesCluster } from "@/pages/servers/list";
 import { Images } from "@/pages/storage/images";
@@ -43,6 +44,7 @@ function shareActions(share: Live<"share">): Actions {
       command: (v) => ["share", "snapshot", name, v.name || "NAME"],
       request: (v) => ({ name, snapshot: v.name }),
     }),
+    backUp("share", share),
     action(rpc.share.removeShare, removal(share, "share", "All files and snapshots in the share are lost.")),
   ];
 }

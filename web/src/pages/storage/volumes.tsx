@@ -25,6 +25,7 @@ import {
 import { bytes, enumName, exactSize, sum } from "@/lib/format";
 import { parseSize } from "@/lib/parse";
 import { leave, pathOf } from "@/lib/router";
+import { backUp } from "@/pages/backups/actions";
 import { ObjectEvents } from "@/pages/events";
 import { diskImages } from "@/pages/storage/images";
 import { col } from "@/ui/columns";
@@ -90,6 +91,7 @@ function volumeActions(volume: Live<"volume">): Actions {
       command: (v) => ["snapshot", "create", name, v.name || "NAME"],
       request: (v) => ({ volume: name, name: v.name }),
     }),
+    backUp("volume", volume),
     resizeVolume(volume),
     action(rpc.volume.setVolume, {
       ...on(volume, "Edit", "volume set"),
