@@ -59,7 +59,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show NAME", Short: "Show an app and its instances", Example: "  argon app show web",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -83,7 +83,7 @@ func scaleCommand(sess *session.Session) *cobra.Command {
 		Long: `Sets the number of instances. With "all", one instance runs on every server.
 Scaling down removes the highest-numbered instances.`,
 		Example: "  argon app scale web 5\n  argon app scale agent all",
-		Args:    command.Takes("NAME", "INSTANCES"), ValidArgsFunction: completion.Args(sess, appNames),
+		Args:    command.Takes("NAME", "INSTANCES"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
@@ -133,7 +133,7 @@ func setApp(ctx context.Context, sess *session.Session, c *client.Client, req *a
 func historyCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "history NAME", Short: "Show the revision history of an app", Example: "  argon app history web",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -161,7 +161,7 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 		Use: "rollback NAME", Short: "Roll an app back to an earlier revision",
 		Long:    "Replaces the instances one at a time with an earlier revision. The number of\ninstances does not change.",
 		Example: "  argon app rollback web\n  argon app rollback web --to 3    # a revision from 'argon app history'",
-		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
+		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
@@ -181,7 +181,7 @@ func appVerb(sess *session.Session, verb, short, long string, call func(ctx cont
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use: verb + " NAME", Short: short, Long: long, Example: "  argon app " + verb + " web",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, appNames),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
@@ -223,7 +223,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Long: `Removes apps and keeps their volumes. If an app has stored keys or queues, the
 command asks for confirmation. Without a terminal it then requires --yes.`,
 		Example: "  argon app rm web\n  argon app rm web --force    # even if it is running",
-		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, appNames),
+		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.AppNames),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "remove the app even if it is running")
 	yes.Add(cmd)
@@ -379,11 +379,6 @@ func progressLine(v *argonv1.AppView) string {
 		line += " (" + p + ")"
 	}
 	return line
-}
-
-func appNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Apps.ListApps, &argonv1.ListAppsRequest{}, (*argonv1.ListAppsResponse).GetApps))
-	return completion.RecordNames(list, (*argonv1.AppView).GetApp), err
 }
 
 var appColumns = []output.Column[*argonv1.AppView]{

@@ -44,7 +44,7 @@ func (l *lifecycleFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringVar(&l.updateOrder, "update-order", "", "`ORDER` of a rolling update: start-first, stop-first or auto (default: auto, which starts first if the app is stateless and there is capacity)")
 	f.StringArrayVar(&l.dependsOn, "depends-on", nil, "delay the start until another app is ready, as `APP[:CONDITION][,optional]`; CONDITION is started (the default), healthy or completed (repeatable)")
 	completion.Words(cmd, "update-order", "auto", "start-first", "stop-first")
-	completion.Flag(sess, cmd, "depends-on", appNames)
+	completion.Flag(sess, cmd, "depends-on", completion.AppNames)
 }
 
 // read applies the given flags to a spec that has a container.

@@ -119,7 +119,7 @@ With --timeout, the command keeps waiting for a paused update.
   argon app update db --volume logs:/logs --remove-volume scratch
   argon app update db --image postgres:17 --update-deadline 30m`,
 		Args:              workload.AppArgs,
-		ValidArgsFunction: completion.ThenFiles(sess, appNames),
+		ValidArgsFunction: completion.ThenFiles(sess, completion.AppNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	flags.add(sess, cmd)
@@ -252,9 +252,9 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	imagecmd.AddPullFlag(cmd, &p.pull)
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
-	completion.Flag(sess, cmd, "messaging-group", appNames)
-	completion.Flag(sess, cmd, "allow-messaging", appNames)
-	completion.Flag(sess, cmd, "deny-messaging", appNames)
+	completion.Flag(sess, cmd, "messaging-group", completion.AppNames)
+	completion.Flag(sess, cmd, "allow-messaging", completion.AppNames)
+	completion.Flag(sess, cmd, "deny-messaging", completion.AppNames)
 	cmd.MarkFlagsMutuallyExclusive("singleton", "instances")
 	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
 	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")

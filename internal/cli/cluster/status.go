@@ -52,6 +52,9 @@ func printStatus(sess *session.Session, s *argonv1.StatusResponse) error {
 	if consoleHost(s.GetCluster()) != "" {
 		fields = append(slices.Clone(fields), output.Column[*argonv1.StatusResponse]{Name: "console", Value: statusConsole})
 	}
+	if s.GetWithoutBackupTotal() > 0 {
+		fields = append(slices.Clone(fields), output.Text("backups", statusBackups))
+	}
 	if err := output.WriteFields(sheet, s, fields); err != nil {
 		return err
 	}
@@ -104,6 +107,17 @@ var statusFields = []output.Column[*argonv1.StatusResponse]{
 	{Name: "stores", Value: store.StatusCell},
 	{Name: "catalog", Value: statusCatalog},
 	{Name: "version", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(s.GetVersion()) }},
+}
+
+// statusBackups names the first workloads that no backup policy covers.
+func statusBackups(s *argonv1.StatusResponse) string {
+	const maxNames = 3
+	names := s.GetWithoutBackup()[:min(maxNames, len(s.GetWithoutBackup()))]
+	text := "no policy covers " + strings.Join(names, ", ")
+	if more := int(s.GetWithoutBackupTotal()) - len(names); more > 0 {
+		text += fmt.Sprintf(" and %d more (see `argon backup policy ls`)", more)
+	}
+	return text
 }
 
 func statusCatalog(s *argonv1.StatusResponse) output.Cell {

@@ -57,6 +57,8 @@ var nouns = []hint{
 	{words: []string{"fw", "rule", "rules", "acl", "security-group"}, commands: []string{"firewall"}},
 	{words: []string{"shares", "nfs"}, commands: []string{"share"}},
 	{words: []string{"snap", "snapshots"}, commands: []string{"snapshot"}},
+	{words: []string{"backups", "vzdump"}, commands: []string{"backup"}},
+	{words: []string{"restore", "qmrestore"}, commands: []string{"backup restore"}},
 	{words: []string{"user", "users", "cert", "clients"}, commands: []string{"client"}},
 	{words: []string{"ls", "list", "ps", "top"}, commands: []string{"machine ls"}},
 	{words: []string{"log", "journal"}, commands: []string{"logs"}},

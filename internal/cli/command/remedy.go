@@ -87,6 +87,12 @@ var adviceExceptions = map[adviceKey]string{
 	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "token"}:                  "create a token on that server with `argon token create`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "client"}:                 "create a certificate on a server with `argon client create {name} DIR`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "machine"}:                "use `argon machine create {name}`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "backup"}:                 "create a backup with `argon backup create {name}`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "backup-target"}:          "add a target with `argon backup target add {name} URL`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "backup-policy"}:          "create a policy with `argon backup policy create {name} --target TARGET --schedule CRON`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "backup-target"}:          "remove the target with `argon backup target rm {name}`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "backup-policy"}:          "remove the policy with `argon backup policy rm {name}`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "backup-job"}:             "cancel the job with `argon backup job cancel {name}`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "snapshot"}:               "remove the snapshot with `argon snapshot rm {arg=VOLUME} {name}`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "replicas"}:           "use `argon volume set {name} --replicas N`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "roles"}:              "use `argon server set {name} --roles ROLES`",
@@ -116,7 +122,9 @@ var adviceExceptions = map[adviceKey]string{
 
 // nounByKind maps a resource kind to its CLI command group, for the kinds where the two names
 // differ.
-var nounByKind = map[string]string{"rule": "firewall"}
+var nounByKind = map[string]string{
+	"rule": "firewall", "backup-target": "backup target", "backup-policy": "backup policy", "backup-job": "backup job",
+}
 
 // placeholder matches {KEY} or {KEY=DEFAULT} in a template.
 var placeholder = regexp.MustCompile(`\{[^}]+\}`)

@@ -185,3 +185,18 @@ func CheckpointNames(ctx context.Context, c *client.Client) ([]string, error) {
 	list, err := query.Collect(client.All(ctx, c.Checkpoints.ListCheckpoints, &argonv1.ListCheckpointsRequest{}, (*argonv1.ListCheckpointsResponse).GetCheckpoints))
 	return RecordNames(list, (*argonv1.CheckpointView).GetCheckpoint), err
 }
+
+func AppNames(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Apps.ListApps, &argonv1.ListAppsRequest{}, (*argonv1.ListAppsResponse).GetApps))
+	return RecordNames(list, (*argonv1.AppView).GetApp), err
+}
+
+func ShareNames(ctx context.Context, c *client.Client) ([]string, error) {
+	all, err := query.Collect(client.All(ctx, c.Shares.ListShares, &argonv1.ListSharesRequest{}, (*argonv1.ListSharesResponse).GetShares))
+	return RecordNames(all, func(v *argonv1.ShareView) *argonv1.ShareView { return v }), err
+}
+
+func SecretNames(ctx context.Context, c *client.Client) ([]string, error) {
+	list, err := query.Collect(client.All(ctx, c.Secrets.ListSecrets, &argonv1.ListSecretsRequest{}, (*argonv1.ListSecretsResponse).GetSecrets))
+	return RecordNames(list, (*argonv1.SecretView).GetSecret), err
+}

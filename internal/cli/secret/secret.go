@@ -58,7 +58,7 @@ update --help"). Machines get the new value at their next start.`,
 		Example: `  argon secret set db-password
   argon secret set tls-key --file server.key
   pwgen -s 32 1 | argon secret set db-password`,
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, secretNames),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.SecretNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&file, "file", "-", "read the value from `FILE`, or from standard input if it is -")
@@ -128,7 +128,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func removeCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm NAME...", Short: "Remove secrets that no app uses", Example: "  argon secret rm db-password",
-		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, secretNames),
+		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.SecretNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "secret %s removed", func(name string) error {
 				_, err := client.Call(ctx, c.Secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: name})
@@ -171,11 +171,6 @@ the new key with the backups that you take from now on.`,
 			return err
 		}),
 	}
-}
-
-func secretNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Secrets.ListSecrets, &argonv1.ListSecretsRequest{}, (*argonv1.ListSecretsResponse).GetSecrets))
-	return completion.RecordNames(list, (*argonv1.SecretView).GetSecret), err
 }
 
 var secretColumns = []output.Column[*argonv1.SecretView]{

@@ -49,7 +49,7 @@ type accessChange struct{ allow, readOnly bool }
 
 // command completes cmd so that it makes the change.
 func (a *accessChange) command(sess *session.Session, cmd *cobra.Command) *cobra.Command {
-	cmd.Args, cmd.ValidArgsFunction = command.Takes("NAME", "CLIENT"), completion.Args(sess, names)
+	cmd.Args, cmd.ValidArgsFunction = command.Takes("NAME", "CLIENT"), completion.Args(sess, completion.ShareNames)
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
 		if machine, ok := strings.CutPrefix(args[1], "machine/"); ok {

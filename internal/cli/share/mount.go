@@ -32,7 +32,7 @@ func mountCommand(sess *session.Session) *cobra.Command {
 it mounted until "argon share unmount", also after a reboot, except while the
 server is drained. The server's workloads do not gain access.`,
 		Example: "  argon share mount home /srv/home --fstab\n  argon share mount home /srv/home --on s2 --read-only",
-		Args:    command.Takes("NAME", "PATH"), ValidArgsFunction: completion.Args(sess, names),
+		Args:    command.Takes("NAME", "PATH"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
 	}
 	f, flags := cliflag.AddFormat(cmd), cmd.Flags()
 	wait.Add(cmd)
@@ -98,7 +98,7 @@ func unmountCommand(sess *session.Session) *cobra.Command {
 		Long: `Unmounts a share from the local server, unless files in it are open, and removes
 its entry from /etc/fstab. With --on, neither open files nor fstab are checked.`,
 		Example: "  argon share unmount home /srv/home",
-		Args:    command.Takes("NAME", "PATH"), ValidArgsFunction: completion.Args(sess, names),
+		Args:    command.Takes("NAME", "PATH"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&req.Server, "on", "", "unmount the share from this `SERVER` (default: the local server)")

@@ -22,7 +22,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 		Use: "set NAME", Short: "Change a share's settings",
 		Long:    "Changes a share while it is in use. Only --memory restarts the file server.",
 		Example: "  argon share set home --root-squash\n  argon share set home --replicas 3",
-		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, names),
+		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
 	}
 	f, flags := cliflag.AddFormat(cmd), cmd.Flags()
 	wait.Add(cmd)
@@ -80,7 +80,7 @@ func update(ctx context.Context, c *client.Client, req *argonv1.SetShareRequest,
 func resizeCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "resize NAME SIZE", Short: "Grow a share while it is in use", Example: "  argon share resize home 200GiB",
-		Args: command.Takes("NAME", "SIZE"), ValidArgsFunction: completion.Args(sess, names),
+		Args: command.Takes("NAME", "SIZE"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
 	}
 	f, size := cliflag.AddFormat(cmd), cliflag.DiskSize()
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {

@@ -141,7 +141,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show NAME", Short: "Show a share, its clients and its fstab entry", Example: "  argon share show home",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, names),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -162,7 +162,7 @@ func snapshotCommand(sess *session.Session) *cobra.Command {
 that clients had synced or closed. Browse it by cloning it with "argon share
 create --snapshot". In a Ceph store, it is also in the share's .snap directory.`,
 		Example: "  argon share snapshot home monday\n  argon share snapshot home monday --remove",
-		Args:    command.Takes("NAME", "SNAPSHOT"), ValidArgsFunction: completion.Args(sess, names),
+		Args:    command.Takes("NAME", "SNAPSHOT"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&remove, "remove", false, "remove the snapshot instead of taking it")
@@ -193,7 +193,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 a workload or a server has access to it. Hosts that mount it through an allowed
 CIDR are not checked: unmount it there first.`,
 		Example: "  argon share rm home",
-		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, names),
+		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.ShareNames),
 	}
 	yes.Add(cmd)
 	abandon := cmd.Flags().Bool("abandon", false, "remove the share even if its Ceph store fails to delete the files")
@@ -227,9 +227,4 @@ func get(ctx context.Context, c *client.Client, name string) (*argonv1.ShareView
 
 func list(ctx context.Context, c *client.Client) ([]*argonv1.ShareView, error) {
 	return query.Collect(client.All(ctx, c.Shares.ListShares, &argonv1.ListSharesRequest{}, (*argonv1.ListSharesResponse).GetShares))
-}
-
-func names(ctx context.Context, c *client.Client) ([]string, error) {
-	all, err := list(ctx, c)
-	return completion.RecordNames(all, func(v *argonv1.ShareView) *argonv1.ShareView { return v }), err
 }
