@@ -27,10 +27,10 @@ GUEST_NEEDS := cpio=cpio mkfs.ext4=e2fsprogs sfdisk=fdisk grub-mkimage=grub-comm
 TEST_NEEDS  := nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio losetup=mount bzip2=bzip2 curl=curl nft=nftables iptables-legacy=iptables \
 	/usr/share/OVMF/OVMF_CODE_4M.fd=ovmf swtpm=swtpm /usr/lib/memtest86+/memtest86+x64.iso=memtest86+ \
 	virsh=libvirt-clients mkfs.xfs=xfsprogs mkfs.btrfs=btrfs-progs runc=runc catatonit=catatonit busybox=busybox-static \
-	/lib/systemd/systemd-networkd=systemd sshd=openssh-server
+	mkfs.vfat=dosfstools mcopy=mtools mkntfs=ntfs-3g vgcreate=lvm2 /lib/systemd/systemd-networkd=systemd sshd=openssh-server
 # Dependencies of the race detector and of the guest images for the larger test tiers.
 CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fakeroot=fakeroot ssh=openssh-client \
-	mkfs.vfat=dosfstools mcopy=mtools /usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin xorriso=xorriso \
+	/usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin xorriso=xorriso \
 	tpm2=tpm2-tools efibootmgr=efibootmgr chromium=chromium ganesha.nfsd=nfs-ganesha-vfs
 CEPH_NEEDS  := ceph-mon=ceph-mon ceph-mgr=ceph-mgr ceph-osd=ceph-osd ceph-mds=ceph-mds ceph=ceph-common rbd=ceph-common \
 	ceph-fuse=ceph-fuse /usr/lib/x86_64-linux-gnu/ganesha/libfsalceph.so=nfs-ganesha-ceph /usr/share/doc/busybox-static=busybox-static \

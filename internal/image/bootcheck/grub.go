@@ -6,29 +6,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os/exec"
-	"regexp"
-	"slices"
-	"strconv"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/host/sandbox"
-	"github.com/argon-cluster/argon/internal/host/sandbox/diskfs"
+	"github.com/argon-cluster/argon/internal/image/grubfs"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 )
-
-// This file exposes the disks as files of a small FUSE file system and reads them with GRUB's
-// drivers.
 
 const (
 	// inspectTimeout bounds an inspection, because a corrupt file system may contain cycles.
 	inspectTimeout = 2 * time.Minute
 )
-
-// guestDevice matches a disk, partition or logical volume of the guest in GRUB's device list. The
-// list must be filtered because it also includes the host's file system.
-var guestDevice = regexp.MustCompile(`\((?:loop\d|lvm/|md/)[\w,.+/-]*\)`)
 
 // Check returns Report.Advice for a machine whose disks are NBD exports. If the disks cannot be
 // inspected, the result is one line with the reason.
@@ -64,48 +52,28 @@ func Inspect(ctx context.Context, disks []*io.SectionReader) (r Report, err erro
 
 // withFileSystems calls examine with the root directory of each disk, partition and logical volume.
 func withFileSystems(ctx context.Context, disks []*io.SectionReader, examine func([]dir)) error {
-	tool, err := exec.LookPath("grub-fstest")
+	grub, err := grubfs.Open(disks)
 	if err != nil {
-		if tool, err = exec.LookPath("grub2-fstest"); err != nil {
-			return errors.New("grub-fstest not found: install grub-common")
-		}
+		return err
 	}
-	box := sandbox.New()
-	defer box.Close()
-	paths, unmount, err := diskfs.Mount(box.Group(), disks)
+	defer grub.Close()
+	devices, err := grub.Devices(ctx)
 	if err != nil {
-		return fmt.Errorf("expose disks through FUSE: %w", err)
+		return err
 	}
-	defer unmount()
 	var crashed error
-	top := dir{run: func(read func(io.Reader) error, args ...string) error {
-		cmd := box.Command(ctx, tool, slices.Concat([]string{"-c", strconv.Itoa(len(paths))}, paths, args)...)
-		err := run(cmd, read)
+	run := func(read func(io.Reader) error, args ...string) error {
+		err := grub.Run(ctx, read, args...)
 		// A listing that failed this way must not be mistaken for an empty directory.
-		if args[0] == "ls" && cmd.ProcessState.ExitCode() < 0 {
-			crashed = fmt.Errorf("%s was killed or did not start: %w", tool, err)
+		if args[0] == "ls" && errors.Is(err, grubfs.ErrCrashed) {
+			crashed = err
 		}
 		return err
-	}}
-	var systems []dir
-	for _, device := range guestDevice.FindAllString(top.output("ls"), -1) {
-		systems = append(systems, dir{top.run, device})
 	}
-	if len(systems) == 0 {
-		return fmt.Errorf("%s cannot read %s", tool, paths[0])
+	var systems []dir
+	for _, device := range devices {
+		systems = append(systems, dir{run, device})
 	}
 	examine(systems)
 	return cmp.Or(ctx.Err(), crashed)
-}
-
-func run(cmd *exec.Cmd, read func(io.Reader) error) error {
-	cmd.Env, cmd.Dir = []string{}, "/"
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		return err
-	}
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	return cmp.Or(read(out), out.Close(), cmd.Wait())
 }
