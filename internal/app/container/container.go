@@ -76,6 +76,12 @@ func (c *Container) Grow(ctx context.Context, source string, bytes int64) error 
 	return err
 }
 
+// Sync makes the buffered writes to the container's volumes durable.
+func (c *Container) Sync(ctx context.Context) error {
+	_, err := c.call(ctx, request{Op: opSync})
+	return err
+}
+
 // Limit changes the container's CPU limits and leaves its memory limits unchanged. It returns
 // proc.ErrCannotLimit if this host does not support limits.
 func (c *Container) Limit(ctx context.Context, l cgroup.Limits) error {

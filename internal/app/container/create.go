@@ -46,11 +46,13 @@ type SetupResponse struct {
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// GrowRequest asks a running setup helper to expand a mounted volume to its new size. The volume is
-// identified by Mount.Source. The reply is a SetupResponse.
-type GrowRequest struct {
+// VolumeRequest asks a running setup helper to grow or flush volumes. The reply is a SetupResponse.
+type VolumeRequest struct {
+	// Volume is the Mount.Source of the volume to grow, and Bytes is its new size.
 	Volume string `json:"volume"`
 	Bytes  int64  `json:"bytes"`
+	// Sync flushes all volumes instead.
+	Sync bool `json:"sync,omitempty"`
 }
 
 // setupHelper is the shim's handle to the setup helper process.
@@ -137,13 +139,25 @@ func (k *shimState) requestCreate(u *setupHelper, dir string, o ShimConfig) (mad
 }
 
 // grow expands a volume to its new size.
-func (u *setupHelper) grow(g GrowRequest) error {
+func (u *setupHelper) grow(volume string, bytes int64) error {
 	if !u.servesVolumes {
 		return errors.New("cannot grow volume: the container has no volumes")
 	}
+	return u.call(VolumeRequest{Volume: volume, Bytes: bytes})
+}
+
+// sync flushes the volumes, if any.
+func (u *setupHelper) sync() error {
+	if !u.servesVolumes {
+		return nil
+	}
+	return u.call(VolumeRequest{Sync: true})
+}
+
+func (u *setupHelper) call(r VolumeRequest) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if err := u.conn.Send(g); err != nil {
+	if err := u.conn.Send(r); err != nil {
 		return err
 	}
 	var done SetupResponse

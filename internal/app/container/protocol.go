@@ -30,6 +30,7 @@ const (
 	opStop      op = "stop"
 	opExec      op = "exec"
 	opGrow      op = "grow"
+	opSync      op = "sync"
 	// opFiles carries new content for the container's files.
 	opFiles op = "files"
 	// opAttach returns two files: the main process's terminal, and a pipe with its output.

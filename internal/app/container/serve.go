@@ -71,7 +71,9 @@ func (k *shimState) handle(l link.Conn) {
 	case opStop:
 		err = k.stop(r.Grace)
 	case opGrow:
-		err = k.helper.grow(GrowRequest{r.Volume, r.Bytes})
+		err = k.helper.grow(r.Volume, r.Bytes)
+	case opSync:
+		err = k.helper.sync()
 	case opFiles:
 		var wanted []File
 		if err = readPayload(files, &wanted); err == nil {

@@ -1,6 +1,7 @@
 package container_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -139,5 +140,26 @@ func TestStalledVolume(t *testing.T) {
 	device.Resume()
 	if exit := wait(t, h.run(t, container.Spec{Args: []string{"grep", "-q", "a", "/data/a"}, Mounts: s.Mounts})); exit.Code != 0 {
 		t.Errorf("file was lost: %+v: %s", exit, h.log(t, "a"))
+	}
+}
+
+// After Sync, a snapshot has the files that the container wrote without fsync.
+func TestSync(t *testing.T) {
+	h := newHost(t)
+	device, socket := newVolume(t)
+	s := shell("echo buffered-content >/data/buffered-name && echo ready; sleep 3600")
+	s.Mounts = []container.Mount{{Source: socket, Target: "/data"}}
+	c := h.run(t, s)
+	eventually(t, "the container has written to the volume", func() bool { return strings.Contains(h.log(t, "a"), "ready") })
+	if err := c.Sync(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"buffered-content", "buffered-name"} {
+		if !bytes.Contains(device.Bytes(), []byte(want)) {
+			t.Errorf("the volume lacks %q", want)
+		}
+	}
+	if err := c.Kill(t.Context()); err != nil {
+		t.Error(err)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
@@ -332,6 +333,30 @@ func (g *guest) ReloadSecrets(ctx context.Context, signal string) error {
 func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) error {
 	return g.Grow(ctx, d.Socket, bytes)
 }
+
+// syncTimeout bounds the wait for a container's buffered writes before a snapshot.
+const syncTimeout = time.Minute
+
+// flushedError is a hypervisor.ErrNoAgent that describes the outcome of Freeze.
+type flushedError struct{}
+
+func (flushedError) Error() string { return "the container's volumes were flushed, but not frozen" }
+func (flushedError) Unwrap() error { return hypervisor.ErrNoAgent }
+
+// Freeze implements hypervisor.Freezer. It only flushes the volumes, and then returns ErrNoAgent.
+// FIFREEZE outlives its caller and blocks writers uninterruptibly, so fencing could not kill a
+// container whose volumes are frozen.
+func (g *guest) Freeze(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	if err := g.Sync(ctx); err != nil {
+		return fmt.Errorf("flush volumes: %w", err)
+	}
+	return flushedError{}
+}
+
+// Thaw implements hypervisor.Freezer.
+func (g *guest) Thaw(context.Context) error { return nil }
 
 // SetPorts implements hypervisor.Publisher. It supports no forwarded ports, because the server
 // reaches a container by its address.

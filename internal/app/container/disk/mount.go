@@ -183,7 +183,7 @@ func run(program string, args []string) error {
 // Close flushes and unmounts the volume.
 func (d *Disk) Close() error {
 	// Unmounting flushes nothing if another mount of the file system remains.
-	err := errors.Join(syncFileSystem(d.opts.At), unix.Unmount(d.opts.At, 0))
+	err := errors.Join(d.Sync(), unix.Unmount(d.opts.At, 0))
 	if err != nil {
 		err = fmt.Errorf("unmount volume %s: %w", d.opts.Source, err)
 	}
@@ -191,8 +191,9 @@ func (d *Disk) Close() error {
 	return err
 }
 
-func syncFileSystem(dir string) error {
-	f, err := os.Open(dir)
+// Sync makes the buffered writes to the file system durable.
+func (d *Disk) Sync() error {
+	f, err := os.Open(d.opts.At)
 	if err != nil {
 		return err
 	}

@@ -229,8 +229,8 @@ func serveVolumes(shim link.Conn, main *os.Process, m *mounts, log io.Writer) er
 		}()
 	}
 	for {
-		var g container.GrowRequest
-		files, err := shim.Receive(&g)
+		var r container.VolumeRequest
+		files, err := shim.Receive(&r)
 		link.CloseAll(files)
 		if errors.Is(err, io.EOF) {
 			return nil
@@ -239,7 +239,12 @@ func serveVolumes(shim link.Conn, main *os.Process, m *mounts, log io.Writer) er
 			return err
 		}
 		var a container.SetupResponse
-		if err := m.grow(g); err != nil {
+		if r.Sync {
+			err = m.sync()
+		} else {
+			err = m.grow(r)
+		}
+		if err != nil {
 			a.Error = err.Error()
 		}
 		if err := shim.Send(a); err != nil {
@@ -248,8 +253,16 @@ func serveVolumes(shim link.Conn, main *os.Process, m *mounts, log io.Writer) er
 	}
 }
 
+// sync flushes all volumes.
+func (m *mounts) sync() (err error) {
+	for _, d := range m.disks {
+		err = errors.Join(err, d.Sync())
+	}
+	return err
+}
+
 // grow expands a volume to its new size.
-func (m *mounts) grow(g container.GrowRequest) error {
+func (m *mounts) grow(g container.VolumeRequest) error {
 	for _, d := range m.disks {
 		if d.Source() == g.Volume {
 			return d.Grow(g.Bytes)

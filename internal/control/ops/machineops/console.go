@@ -49,6 +49,11 @@ func (s Machines) Console(ctx context.Context, stream consoleStream) error {
 // findGuest looks up a running machine and reports whether the call should be served on this
 // server. A forwarded call is never forwarded again.
 func findGuest(ctx context.Context, p *ops.Parts, name string) (m *argonv1.Machine, here bool, err error) {
+	return findWorkload(ctx, p, name, rejectInstance)
+}
+
+// findWorkload is like findGuest, but check decides which kinds of workload are accepted.
+func findWorkload(ctx context.Context, p *ops.Parts, name string, check func(*argonv1.Machine) error) (m *argonv1.Machine, here bool, err error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
 		return nil, false, err
@@ -64,7 +69,7 @@ func findGuest(ctx context.Context, p *ops.Parts, name string) (m *argonv1.Machi
 	if !ok {
 		return nil, false, ops.NotFound("machine", name)
 	}
-	if err := rejectInstance(m); err != nil {
+	if err := check(m); err != nil {
 		return nil, false, err
 	}
 	switch at := m.GetAssignment().GetServerId(); {

@@ -8,9 +8,10 @@ import (
 )
 
 // QuiesceMachine freezes a guest's file systems until the caller cancels the call or disconnects,
-// or the freeze times out. The file systems are always thawed afterwards.
+// or the freeze times out. The file systems are always thawed afterwards. For an app instance or a
+// file server in a container, the call flushes the volumes and then fails as if there were no agent.
 func (s Machines) QuiesceMachine(ctx context.Context, req *argonv1.QuiesceMachineRequest, stream ops.Sender[argonv1.QuiesceMachineResponse]) error {
-	m, here, err := findGuest(ctx, s.Parts, req.GetName())
+	m, here, err := findWorkload(ctx, s.Parts, req.GetName(), func(*argonv1.Machine) error { return nil })
 	if err != nil {
 		return err
 	}
