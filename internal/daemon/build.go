@@ -32,6 +32,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/transport"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/dataport"
@@ -102,14 +103,15 @@ type memberParts struct {
 	hypervisors hypervisor.Registry
 	devices     *hostdev.Manager
 	// containers runs app instances. It is nil if this server runs none.
-	containers *container.Engine
-	apps       *app.Services
-	appEtcd    func(context.Context) (*clientv3.Client, error)
-	secrets    *secrets.Manager
-	ceph       *cephclient.Clients
-	gate       *lease.Gate
-	fence      *fence.Coordinator
-	data       *dataport.Port
+	containers   *container.Engine
+	apps         *app.Services
+	appEtcd      func(context.Context) (*clientv3.Client, error)
+	secrets      *secrets.Manager
+	ceph         *cephclient.Clients
+	gate         *lease.Gate
+	fence        *fence.Coordinator
+	data         *dataport.Port
+	repositories repo.Pool
 	// dataAddress is an optional additional address for the data port.
 	dataAddress string
 }
@@ -325,6 +327,7 @@ func (m *memberParts) close(log *slog.Logger) {
 	m.transport.Close()
 	m.apps.Close()
 	m.peers.Close()
+	m.repositories.Close()
 	if err := m.replicas.Close(); err != nil {
 		log.Warn("failed to close replicas", "err", err)
 	}
@@ -395,12 +398,13 @@ func (s *server) rpcParts(m *memberParts) *ops.Parts {
 	return &ops.Parts{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
 		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, SpoofedPackets: m.networks.SpoofedPackets, AddressInUse: vip.InUse, Secrets: m.secrets.Keys(),
-		Volumes:   backend.Volumes{Agent: m.agent, Mirror: m.mirror, RBD: m.rbd},
-		Consoles:  backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
-		History:   m.history,
-		Guests:    backend.Guests{Agent: m.agent},
-		Instances: backend.Instances{Engine: m.containers, Agent: m.agent, Etcd: m.appEtcd, View: m.view},
-		RunID:     s.member.Lease.RunID, HasKeys: func(ctx context.Context, id string) (bool, error) {
+		Volumes:      backend.Volumes{Agent: m.agent, Mirror: m.mirror, RBD: m.rbd},
+		Consoles:     backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
+		History:      m.history,
+		Repositories: &m.repositories,
+		Guests:       backend.Guests{Agent: m.agent},
+		Instances:    backend.Instances{Engine: m.containers, Agent: m.agent, Etcd: m.appEtcd, View: m.view},
+		RunID:        s.member.Lease.RunID, HasKeys: func(ctx context.Context, id string) (bool, error) {
 			return s.member.Membership.HasKeys(ctx, m.view, id)
 		},
 		Now: time.Now, Log: s.Log, SignCertificate: m.apps.SignCertificate, DescribeFrozen: m.fence.DescribeFrozen,

@@ -26,6 +26,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/proc"
@@ -181,6 +182,8 @@ type server struct {
 	enrollment *enrollment.Enrollment
 	// api serves the API on all of this server's addresses, so that they share the limits on each peer.
 	api *http.Server
+	// freezer is shared by the API and the backup jobs.
+	freezer *volumeops.Freezer
 	// consoleCertificates holds the certificates for browsers.
 	consoleCertificates atomic.Pointer[frontend.Selection]
 	// The ready channel is closed once the components of a cluster member (memberParts) are
@@ -206,6 +209,7 @@ func (s *server) run(ctx context.Context) error {
 	defer s.enrollment.Close()
 
 	service := rpc.New(s, s.Log)
+	s.freezer = service.Freezer()
 	stopTasks := service.StartTasks(ctx)
 	defer stopTasks()
 	handler := service.Handler()

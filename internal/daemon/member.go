@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/redundancy"
+	"github.com/argon-cluster/argon/internal/control/backupjob"
 	"github.com/argon-cluster/argon/internal/control/cephstore"
 	"github.com/argon-cluster/argon/internal/control/clustershutdown"
 	"github.com/argon-cluster/argon/internal/control/consolecert"
@@ -144,6 +145,7 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 		func(ctx context.Context) error { return s.member.Renewer.Run(ctx, m.view) },
 		s.member.WatchSuccession,
 		m.apps.Run,
+		backupjob.Runner{Parts: s.Parts(), Freezer: s.freezer}.Run,
 		func(ctx context.Context) error {
 			return app.ReleaseMountPoints(ctx, m.view, m.serverID, m.mounts, s.Log)
 		},
@@ -189,6 +191,7 @@ func (s *server) lead(ctx context.Context, m *memberParts) error {
 	g.Go(func() error { return s.member.Discovery.IntroduceToLostServers(ctx, m.view) })
 	g.Go(func() error { return rotator.Run(ctx) })
 	g.Go(func() error { return taskops.Leader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run(ctx) })
+	g.Go(func() error { return backupjob.Leader{Parts: s.Parts()}.Run(ctx) })
 	g.Go(func() error { return notify.Leader{Parts: s.Parts(), Warnings: clusterops.Warnings}.Run(ctx) })
 	g.Go(func() error {
 		return clustershutdown.Leader{ServerID: s.member.ID(), Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run(ctx)

@@ -88,6 +88,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(argonv1connect.NewStoreServiceHandler(storeHandler{a}, options...))
 	mux.Handle(argonv1connect.NewMetricsServiceHandler(metricsHandler{a}, options...))
 	mux.Handle(argonv1connect.NewDevicePoolServiceHandler(devicePoolHandler{a}, options...))
+	mux.Handle(argonv1connect.NewBackupServiceHandler(backupHandler{a}, options...))
 	mux.Handle(argonv1connect.NewNotifierServiceHandler(notifierHandler{a}, options...))
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{a}, options...))
 	mux.Handle(argonv1connect.NewWatchServiceHandler(watchHandler{a}, options...))
@@ -106,3 +107,6 @@ func (a *API) Handler() http.Handler {
 // parts returns the components that a server runs once it is a cluster member. It returns an error
 // if this server is not a member yet.
 func (a *API) parts() (*ops.Parts, error) { return ops.MemberParts(a.local) }
+
+// Freezer returns the freezer of guest file systems, which backup jobs share with the API.
+func (a *API) Freezer() *volumeops.Freezer { return a.freezer }

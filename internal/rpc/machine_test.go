@@ -314,6 +314,8 @@ func (p onePeer) Servers(string) (argonv1connect.ServerServiceClient, error) { r
 func (p onePeer) Apps(string) (argonv1connect.AppServiceClient, error)     { return nil, nil }
 func (p onePeer) Images(string) (argonv1connect.ImageServiceClient, error) { return nil, nil }
 
+func (p onePeer) Backups(string) (argonv1connect.BackupServiceClient, error) { return nil, nil }
+
 func (p onePeer) API(string) (*url.URL, http.RoundTripper, error) { return p.url, p.transport, nil }
 
 func (p onePeer) Volumes(string) (argonv1connect.VolumeServiceClient, error) { return p.volumes, nil }

@@ -23,6 +23,7 @@ type Peers interface {
 	Volumes(serverID string) (argonv1connect.VolumeServiceClient, error)
 	Servers(serverID string) (argonv1connect.ServerServiceClient, error)
 	Images(serverID string) (argonv1connect.ImageServiceClient, error)
+	Backups(serverID string) (argonv1connect.BackupServiceClient, error)
 	// API returns the base URL of a server's API and the transport to reach it, for arbitrary
 	// calls.
 	API(serverID string) (base *url.URL, transport http.RoundTripper, err error)
@@ -76,6 +77,36 @@ func (p peerClient) Images(serverID string) (ops.ImagePeer, error) {
 		return nil, fromConnect(err)
 	}
 	return remoteImages{p.self, client}, nil
+}
+
+func (p peerClient) Backups(serverID string) (ops.BackupPeer, error) {
+	client, err := p.peers.Backups(serverID)
+	if err != nil {
+		return nil, fromConnect(err)
+	}
+	return remoteBackups{p.self, client}, nil
+}
+
+// remoteBackups implements ops.BackupPeer.
+type remoteBackups struct {
+	self   string
+	client argonv1connect.BackupServiceClient
+}
+
+func (r remoteBackups) MapSnapshot(ctx context.Context, req *argonv1.MapSnapshotRequest) (*argonv1.MapSnapshotResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.MapSnapshot)
+}
+
+func (r remoteBackups) ReadSnapshot(ctx context.Context, req *argonv1.ReadSnapshotRequest) (*argonv1.ReadSnapshotResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.ReadSnapshot)
+}
+
+func (r remoteBackups) MapRestore(ctx context.Context, req *argonv1.MapRestoreRequest) (*argonv1.MapRestoreResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.MapRestore)
+}
+
+func (r remoteBackups) ReadRestore(ctx context.Context, req *argonv1.ReadRestoreRequest) (*argonv1.ReadRestoreResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.ReadRestore)
 }
 
 // remoteMachines implements ops.MachinePeer.
@@ -170,6 +201,10 @@ type remoteImages struct {
 
 func (r remoteImages) ImportImage(ctx context.Context) ops.PeerStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse] {
 	return forwardBidiStream(ctx, r.self, r.client.ImportImage(ctx))
+}
+
+func (r remoteImages) FetchImage(ctx context.Context, req *argonv1.FetchImageRequest) (ops.PeerResponses[argonv1.FetchImageResponse], error) {
+	return forwardServerStream(ctx, r.self, req, r.client.FetchImage)
 }
 
 func (r remoteImages) CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBootRequest) (*argonv1.CheckXenBootResponse, error) {

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
-	"sync"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
@@ -55,7 +53,7 @@ type Blob struct {
 	scope string
 	size  int64
 	root  node
-	pages cache
+	pages cache[int64, []byte]
 }
 
 func checkBlob(ref *argonv1.BackupBlob) error {
@@ -70,7 +68,7 @@ func (r *Repository) OpenBlob(ctx context.Context, ref *argonv1.BackupBlob) (*Bl
 	if err := checkBlob(ref); err != nil {
 		return nil, err
 	}
-	b := &Blob{repo: r, scope: ref.GetScope(), size: int64(ref.GetSizeBytes()), pages: cache{limit: cachedPages}}
+	b := &Blob{repo: r, scope: ref.GetScope(), size: int64(ref.GetSizeBytes()), pages: cache[int64, []byte]{limit: cachedPages}}
 	b.root = newNode(b.size, pageSpan)
 	if _, err := r.readChunk(ctx, b.scope, chunkID(ref.GetRoot()), b.root); err != nil {
 		return nil, fmt.Errorf("read index: %w", err)
@@ -168,7 +166,7 @@ func (b *Blob) Each(ctx context.Context, found func(off int64, data []byte, dama
 // Reader returns a reader for arbitrary ranges of the blob, which works until ctx is done. It caches
 // recent chunks. Its ReadAt method is safe for concurrent use.
 func (b *Blob) Reader(ctx context.Context) *io.SectionReader {
-	chunks := &cache{limit: cachedChunks}
+	chunks := &cache[int64, []byte]{limit: cachedChunks}
 	return io.NewSectionReader(readerAt(func(p []byte, off int64) (n int, err error) {
 		for n < len(p) {
 			start := (off + int64(n)) / ChunkSize * ChunkSize
@@ -188,39 +186,3 @@ func (b *Blob) Reader(ctx context.Context) *io.SectionReader {
 type readerAt func(p []byte, off int64) (int, error)
 
 func (f readerAt) ReadAt(p []byte, off int64) (int, error) { return f(p, off) }
-
-// cache holds the most recently used pages or chunks of a blob by their offsets.
-type cache struct {
-	limit   int
-	mu      sync.Mutex
-	entries []*cacheEntry // most recently used first
-}
-
-type cacheEntry struct {
-	off  int64
-	mu   sync.Mutex // held while loading, so that concurrent readers share one download
-	data []byte
-}
-
-// get returns a cached value, or calls load. Errors are not cached.
-func (c *cache) get(off int64, load func() ([]byte, error)) ([]byte, error) {
-	c.mu.Lock()
-	e := &cacheEntry{off: off}
-	if i := slices.IndexFunc(c.entries, func(e *cacheEntry) bool { return e.off == off }); i >= 0 {
-		e = c.entries[i]
-		c.entries = slices.Delete(c.entries, i, i+1)
-	}
-	c.entries = slices.Insert(c.entries[:min(len(c.entries), c.limit-1)], 0, e)
-	c.mu.Unlock()
-
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.data == nil {
-		data, err := load()
-		if err != nil {
-			return nil, err
-		}
-		e.data = data
-	}
-	return e.data, nil
-}

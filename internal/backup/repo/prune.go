@@ -52,6 +52,8 @@ type PruneOptions struct {
 	DryRun bool
 	// Wait is how long to wait for running backups and restores.
 	Wait time.Duration
+	// Ended, if not nil, reports whether the owner of a session is known to have stopped.
+	Ended func(sessionID string) bool
 	// Progress, if not nil, receives the current phase and its progress in bytes. It must be safe for
 	// concurrent use.
 	Progress func(phase string, done, total int64)
@@ -253,7 +255,7 @@ func (p *pruner) openSessions(ctx context.Context, now time.Time) (open []string
 	for id, markers := range sessions {
 		_, err := p.backend.Stat(ctx, manifestName(id))
 		switch {
-		case err == nil, slices.Contains(p.options.Remove, id):
+		case err == nil, slices.Contains(p.options.Remove, id), p.options.Ended != nil && p.options.Ended(id):
 		case !errors.Is(err, fs.ErrNotExist):
 			return nil, false, err
 		case slices.ContainsFunc(markers, func(o backend.Object) bool { return now.Sub(o.Modified) < SessionTimeout }):

@@ -64,7 +64,8 @@ type Repository struct {
 	encoder   *zstd.Encoder
 	decoder   *zstd.Decoder
 	buffers   sync.Pool // *buffer
-	manifests sync.Map  // backup ID to *argonv1.Backup; manifests are immutable
+	blobs     cache[string, *Blob]
+	manifests sync.Map // backup ID to *argonv1.Backup; manifests are immutable
 }
 
 // Create initializes a repository at a location for which Open has returned ErrNoRepository.
@@ -82,7 +83,7 @@ func Create(ctx context.Context, b backend.Backend, key Key) (*Repository, error
 // Open opens a repository. If it succeeds, the Repository owns the backend.
 func Open(ctx context.Context, b backend.Backend, key Key) (*Repository, error) {
 	r := &Repository{
-		backend: b, key: key,
+		backend: b, key: key, blobs: cache[string, *Blob]{limit: maxSharedBlobs},
 		encoder: must(zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false),
 			zstd.WithWindowSize(ChunkSize), zstd.WithEncoderConcurrency(min(runtime.GOMAXPROCS(0), concurrency)))),
 		decoder: must(zstd.NewReader(nil, zstd.WithDecoderMaxMemory(2*ChunkSize), zstd.WithDecodeAllCapLimit(true))),

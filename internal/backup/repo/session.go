@@ -82,15 +82,10 @@ func (s *Session) Suspend() { s.stop() }
 // Close ends the session, even if ctx is done. A marker that cannot be deleted only delays pruning.
 func (s *Session) Close(ctx context.Context) {
 	s.stop()
-	s.repo.EndSession(ctx, s.id)
-}
-
-// EndSession is like Session.Close, for a suspended session that will not be resumed.
-func (r *Repository) EndSession(ctx context.Context, id string) {
 	ctx, cancel := cleanupContext(ctx)
 	defer cancel()
-	sessions, _ := r.sessions(ctx)
-	_ = r.deleteAll(ctx, sessions[id])
+	sessions, _ := s.repo.sessions(ctx)
+	_ = s.repo.deleteAll(ctx, sessions[s.id])
 }
 
 // sessions returns the markers of each session.

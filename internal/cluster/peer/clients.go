@@ -173,6 +173,15 @@ func (p *Clients) Images(serverID string) (argonv1connect.ImageServiceClient, er
 	return argonv1connect.NewImageServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
 }
 
+// Backups implements rpc.Peers. Responses are not compressed, because gzip is slower than the network.
+func (p *Clients) Backups(serverID string) (argonv1connect.BackupServiceClient, error) {
+	c, err := p.api(serverID)
+	if err != nil {
+		return nil, err
+	}
+	return argonv1connect.NewBackupServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse), connect.WithAcceptCompression("gzip", nil, nil)), nil
+}
+
 // Metrics returns a client for a server's MetricsService.
 func (p *Clients) Metrics(serverID string) (argonv1connect.MetricsServiceClient, error) {
 	c, err := p.api(serverID)

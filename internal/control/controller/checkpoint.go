@@ -41,7 +41,7 @@ func (p *Planner) checkpoint(c *argonv1.Checkpoint) {
 		}
 	case cpReady:
 		consumed := record.ForSuspend(c) && m.GetRun().GetResume().GetCheckpointId() != c.GetMeta().GetId()
-		if (m == nil || consumed) && !p.neededForResume(c) {
+		if (m == nil || consumed || p.backupJobEnded(c.GetBackupJobId())) && !p.neededForResume(c) {
 			p.setCheckpoint(c, cpRemoving, "")
 		}
 	case cpFailed, cpRemoving:

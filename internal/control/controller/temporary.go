@@ -9,7 +9,7 @@ import (
 )
 
 // This file removes the temporary snapshots and volumes that an API call leaves behind when its
-// daemon exits.
+// daemon exits, and those of backup jobs that have ended.
 
 // abandoned reports whether the daemon process that created a temporary snapshot or volume has
 // exited. It returns false if that daemon's server is only briefly unreachable.
@@ -29,9 +29,12 @@ func (p *Planner) abandoned(run *argonv1.DaemonRun) bool {
 // It also removes the volume itself if the daemon that was importing it has exited.
 func (p *Planner) dropAbandoned(v *argonv1.Volume) []*argonv1.Event {
 	for _, s := range slices.Clone(v.GetSnapshots()) {
-		if !s.GetRemoving() && v.GetRollbackTo() != s.GetId() && p.abandoned(s.GetTemporaryFor()) {
+		if !s.GetRemoving() && v.GetRollbackTo() != s.GetId() && (p.abandoned(s.GetTemporaryFor()) || p.backupsDoneWith(s)) {
 			dropSnapshot(v, s.GetId())
 		}
+	}
+	if p.backupJobEnded(v.GetBackupJobId()) && !p.claimed(v) {
+		v.Removing = true
 	}
 	if !p.abandoned(v.GetTemporaryFor()) {
 		return nil
@@ -52,4 +55,18 @@ func (p *Planner) claimed(v *argonv1.Volume) bool {
 		return true
 	}
 	return len(v.GetSnapshots()) > 0 || v.GetMeta().GetDeletionProtection()
+}
+
+// backupJobEnded reports whether the backup job that owns a record has ended. id may be empty.
+func (p *Planner) backupJobEnded(id string) bool {
+	if record.JobActive(p.st.BackupJobs.Get(id)) {
+		p.wait() // poll, because a change to the job does not trigger a replan of this record
+		return false
+	}
+	return id != ""
+}
+
+// backupsDoneWith reports whether a snapshot was taken for a backup and is no longer needed.
+func (p *Planner) backupsDoneWith(s *argonv1.Snapshot) bool {
+	return p.backupJobEnded(s.GetBackupJobId()) || s.GetBackupTargetId() != "" && !p.st.BackupTargets.Has(s.GetBackupTargetId())
 }

@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/credential"
+	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/history"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
@@ -67,6 +68,8 @@ type Parts struct {
 	HasKeys func(ctx context.Context, appID string) (bool, error)
 	// History holds the resource usage of the last day.
 	History *history.Recorder
+	// Repositories holds the open backup repositories. The field may be nil.
+	Repositories *repo.Pool
 	// Ledgers tracks the free capacity of the servers.
 	Ledgers *placement.Ledgers
 	// Lost returns the servers that are considered failed, each with the time at which this server

@@ -14,6 +14,7 @@ type Peers interface {
 	Volumes(serverID string) (VolumePeer, error)
 	Servers(serverID string) (ServerPeer, error)
 	Images(serverID string) (ImagePeer, error)
+	Backups(serverID string) (BackupPeer, error)
 }
 
 // MachinePeer runs machine operations on another server.
@@ -50,7 +51,16 @@ type ServerPeer interface {
 // ImagePeer runs image operations on another server.
 type ImagePeer interface {
 	ImportImage(ctx context.Context) PeerStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]
+	FetchImage(ctx context.Context, req *argonv1.FetchImageRequest) (PeerResponses[argonv1.FetchImageResponse], error)
 	CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBootRequest) (*argonv1.CheckXenBootResponse, error)
+}
+
+// BackupPeer reads the data of backups and restores through another server.
+type BackupPeer interface {
+	MapSnapshot(ctx context.Context, req *argonv1.MapSnapshotRequest) (*argonv1.MapSnapshotResponse, error)
+	ReadSnapshot(ctx context.Context, req *argonv1.ReadSnapshotRequest) (*argonv1.ReadSnapshotResponse, error)
+	MapRestore(ctx context.Context, req *argonv1.MapRestoreRequest) (*argonv1.MapRestoreResponse, error)
+	ReadRestore(ctx context.Context, req *argonv1.ReadRestoreRequest) (*argonv1.ReadRestoreResponse, error)
 }
 
 // PeerResponses is the stream of responses to an operation that was forwarded to a peer.

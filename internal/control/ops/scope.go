@@ -135,7 +135,7 @@ func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
 		return
 	}
 	s.RedactServers(res.GetServers()...)
-	res.CaRotationBlockers, res.Hints = nil, nil
+	res.CaRotationBlockers, res.Hints, res.WithoutBackup = nil, nil, nil
 	if res.Shutdown != nil {
 		res.Shutdown.RemainingNames = nil
 	}

@@ -19,6 +19,9 @@ func Reserve(diskBytes uint64) uint64 { return min(diskBytes/20, 32<<30) }
 // estimate is the space used by the largest in-sync replica. It includes that replica's snapshots
 // (docs/decisions/0013) and the data that the replica reads from its base.
 func CopyBytes(st *catalog.State, v *argonv1.Volume) uint64 {
+	if r := v.GetRestore(); r != nil {
+		return r.GetBlob().GetDataBytes()
+	}
 	if v.GetEpoch() == 0 {
 		return 0 // The replica is created empty, or reads from its base.
 	}
@@ -67,7 +70,7 @@ func incomingBytes(st *catalog.State, serverID string) uint64 {
 
 // remainingCopyBytes returns the bytes that remain to be copied to a replica.
 func remainingCopyBytes(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) uint64 {
-	if record.InSync(r) || record.BeingRemoved(r) {
+	if record.InSync(r) && v.GetRestore() == nil || record.BeingRemoved(r) {
 		return 0
 	}
 	return saturatingSub(CopyBytes(st, v), ReplicaUsage(st, v, r).GetUsedBytes())

@@ -42,7 +42,7 @@ func UsageOf(st *catalog.State) (u Usage) {
 	for v := range st.Volumes.InProject() {
 		u.addStorage(max(v.GetSizeBytes(), v.GetDesiredSizeBytes()), 1)
 		for _, s := range v.GetSnapshots() {
-			if s.GetTemporaryFor() == nil {
+			if s.GetTemporaryFor() == nil && !record.ForBackup(s) {
 				u.addStorage(cmp.Or(s.GetSizeBytes(), v.GetSizeBytes()), 1)
 			}
 		}

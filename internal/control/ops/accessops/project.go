@@ -210,6 +210,13 @@ func dropReferences(st *catalog.State, txn *catalog.Txn, project string) {
 			txn.Put(pool)
 		}
 	}
+	for t := range st.BackupTargets.Values() {
+		if slices.Contains(t.GetSpec().GetProjects(), project) {
+			t = proto.CloneOf(t)
+			t.Spec.Projects = slices.DeleteFunc(t.Spec.Projects, func(name string) bool { return name == project })
+			txn.Put(t)
+		}
+	}
 	for t := range st.Tasks.Values() {
 		if t.GetMeta().GetProject() == project {
 			txn.Delete(t)

@@ -16,6 +16,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/clustershutdown"
 	"github.com/argon-cluster/argon/internal/control/consolecert"
 	"github.com/argon-cluster/argon/internal/control/consoleip"
@@ -221,6 +222,12 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 	if res.Catalog != nil {
 		res.Catalog.Full = st.Full
 	}
+	const maxListed = 20
+	for _, s := range backups.Uncovered(st) {
+		if res.WithoutBackupTotal++; len(res.WithoutBackup) < maxListed {
+			res.WithoutBackup = append(res.WithoutBackup, record.FormatSubject(s))
+		}
+	}
 	blockers, warnings := caRotationBlockers(st, now), apiview.Hints(allWarnings(st, res.Catalog, now))
 	res.CaRotationBlockers, res.Warnings = ops.Texts(blockers), ops.Texts(warnings)
 	res.Hints = ops.Actionable(slices.Concat(blockers, warnings)...)
@@ -235,6 +242,7 @@ func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) [
 		apiview.Keyed(catalogKey, ops.PlainHints(apiview.CatalogWarnings(load))...),
 		apiview.Warnings(st),
 		apiview.StoreWarnings(st),
+		backups.Warnings(st, now),
 		CertificateWarnings(st, now),
 		apiview.Keyed("ca-rotation-blocked", caWarnings(st, now)...),
 		apiview.Keyed("console-ip", ops.PlainHints(consoleip.Warnings(st.Cluster))...),

@@ -47,7 +47,7 @@ func (s Machines) CheckpointMachine(ctx context.Context, req *argonv1.Checkpoint
 			return nil, err
 		}
 	}
-	c, err := s.requestCheckpoint(ctx, req.GetName(), name, argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL)
+	c, err := s.requestCheckpoint(ctx, req.GetName(), name, "", argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL)
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +59,7 @@ func (s Machines) CheckpointMachine(ctx context.Context, req *argonv1.Checkpoint
 }
 
 // requestCheckpoint creates a pending checkpoint and the volume for its memory.
-func (s Machines) requestCheckpoint(ctx context.Context, machine, name string, purpose argonv1.CheckpointPurpose) (*argonv1.Checkpoint, error) {
+func (s Machines) requestCheckpoint(ctx context.Context, machine, name, backupJobID string, purpose argonv1.CheckpointPurpose) (*argonv1.Checkpoint, error) {
 	var c *argonv1.Checkpoint
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		m, err := virtualMachine(st, machine)
@@ -84,6 +84,7 @@ func (s Machines) requestCheckpoint(ctx context.Context, machine, name string, p
 			m.Run.Desired = suspended
 			s.Parts.SetChangedBy(ctx, st, m.GetMeta())
 		}
+		c.BackupJobId = backupJobID
 		txn.Create(c).Create(memory).Put(m)
 		return nil
 	})
@@ -151,7 +152,7 @@ func (s Machines) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, al
 
 // SuspendMachine suspends a machine and returns once its memory is saved in the store.
 func (s Machines) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachineRequest) (*argonv1.SuspendMachineResponse, error) {
-	c, err := s.requestCheckpoint(ctx, req.GetName(), "", argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND)
+	c, err := s.requestCheckpoint(ctx, req.GetName(), "", "", argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND)
 	if err != nil {
 		return nil, err
 	}

@@ -35,7 +35,7 @@ func View(st *catalog.State, g *argonv1.App) *argonv1.ShareView {
 		}
 	}
 	for _, s := range catalog.Named(&st.Volumes, v.GetVolume()).GetSnapshots() {
-		if g.GetSubvolume() == nil && !s.GetRemoving() && s.GetTemporaryFor() == nil {
+		if g.GetSubvolume() == nil && !s.GetRemoving() && s.GetTemporaryFor() == nil && !record.ForBackup(s) {
 			v.Snapshots = append(v.Snapshots, s.GetName())
 		}
 	}

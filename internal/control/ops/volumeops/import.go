@@ -247,7 +247,7 @@ func (i *importer) createBaseSnapshot(ctx context.Context, h stream.Header) erro
 		Volume: i.header.GetName(), Name: h.Snapshot.Name, Labels: map[string]string{labelOrigin: originLabel(h.VolumeID, h.Snapshot)},
 	}, nil)
 	if err == nil {
-		_, err = awaitSnapshots(ctx, i.Parts, ids, h.Snapshot.Name)
+		_, err = AwaitSnapshots(ctx, i.Parts, ids, h.Snapshot.Name)
 	}
 	if err != nil {
 		return fmt.Errorf("imported, but failed to create the base snapshot for later incremental streams: %w", err)

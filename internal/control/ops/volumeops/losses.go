@@ -11,7 +11,7 @@ import (
 // VolumeLosses lists the snapshots and checkpoints that would be lost if the volume were removed.
 func VolumeLosses(st *catalog.State, v *argonv1.Volume) (losses []string) {
 	for _, s := range v.GetSnapshots() {
-		if s.GetRemoving() || s.GetTemporaryFor() != nil {
+		if s.GetRemoving() || s.GetTemporaryFor() != nil || record.ForBackup(s) {
 			continue
 		}
 		if checkpoints := snapshotLosses(st, v, s); len(checkpoints) > 0 {

@@ -155,39 +155,38 @@ func checkSnapshot(m *argonv1.CreateSnapshotRequest) error {
 // the snapshot IDs by volume ID. The last argument, if not nil, identifies a daemon process. The
 // snapshots are then temporary and belong to that process.
 func requestSnapshots(ctx context.Context, p *ops.Parts, m *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (map[string]uint32, error) {
-	ids := map[string]uint32{}
+	var ids map[string]uint32
 	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		clear(ids)
 		volumes, err := targetVolumes(st, txn, m.GetVolume(), m.GetMachine())
 		if err != nil {
 			return err
 		}
-		group := ""
+		template := &argonv1.Snapshot{Name: m.GetName(), Created: timestamppb.New(p.Now()), Labels: m.GetLabels(), TemporaryFor: run}
 		if m.GetMachine() != "" {
-			group = catalog.NewID()
+			template.Group, template.GroupSize = catalog.NewID(), uint32(len(volumes))
 		}
-		for _, v := range volumes {
-			if err := CheckSnapshotPossible(st, v, m.GetName()); err != nil {
-				return err
-			}
-			v = proto.CloneOf(v)
-			v.NextSnapshotId = max(v.GetNextSnapshotId(), 1)
-			snapshot := &argonv1.Snapshot{
-				Id: v.GetNextSnapshotId(), Name: m.GetName(), State: snapshotCreating, SizeBytes: v.GetSizeBytes(),
-				Created: timestamppb.New(p.Now()), Labels: m.GetLabels(),
-				Consistency: argonv1.SnapshotConsistency_SNAPSHOT_CONSISTENCY_CRASH, TemporaryFor: run,
-			}
-			if group != "" {
-				snapshot.Group, snapshot.GroupSize = group, uint32(len(volumes))
-			}
-			v.NextSnapshotId++
-			v.Snapshots = append(v.Snapshots, snapshot)
-			ids[v.GetMeta().GetId()] = snapshot.GetId()
-			txn.Put(v)
-		}
-		return nil
+		ids, err = PlanSnapshots(st, txn, volumes, template)
+		return err
 	})
 	return ids, err
+}
+
+// PlanSnapshots requests a snapshot of each volume, with the name, group and owner in the template. It
+// returns the snapshot IDs by volume ID.
+func PlanSnapshots(st *catalog.State, txn *catalog.Txn, volumes []*argonv1.Volume, template *argonv1.Snapshot) (map[string]uint32, error) {
+	ids := map[string]uint32{}
+	for _, v := range volumes {
+		if err := CheckSnapshotPossible(st, v, template.GetName()); err != nil {
+			return nil, err
+		}
+		v, s := proto.CloneOf(v), proto.CloneOf(template)
+		s.Id, s.State, s.SizeBytes = max(v.GetNextSnapshotId(), 1), snapshotCreating, v.GetSizeBytes()
+		s.Consistency = argonv1.SnapshotConsistency_SNAPSHOT_CONSISTENCY_CRASH
+		v.Snapshots, v.NextSnapshotId = append(v.Snapshots, s), s.GetId()+1
+		ids[v.GetMeta().GetId()] = s.GetId()
+		txn.Put(v)
+	}
+	return ids, nil
 }
 
 // CheckSnapshotPossible returns an error if a primary could not take the snapshot now.
@@ -229,8 +228,8 @@ func checkAttachable(st *catalog.State, v *argonv1.Volume, what string) error {
 	return cmp.Or(checkRestored(v, what), checkNotMoving(v, what))
 }
 
-// awaitSnapshots waits until none of the snapshots is pending.
-func awaitSnapshots(ctx context.Context, p *ops.Parts, ids map[string]uint32, name string) (*catalog.State, error) {
+// AwaitSnapshots waits until none of the snapshots is pending.
+func AwaitSnapshots(ctx context.Context, p *ops.Parts, ids map[string]uint32, name string) (*catalog.State, error) {
 	bounded, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
 	waits := ""

@@ -31,7 +31,7 @@ type snapshotSet struct {
 func takeSnapshots(ctx context.Context, p *ops.Parts, freezer *Freezer, req *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (set snapshotSet, err error) {
 	take := func() (err error) {
 		if set.ids, err = requestSnapshots(ctx, p, req, run); err == nil {
-			set.state, err = awaitSnapshots(ctx, p, set.ids, req.GetName())
+			set.state, err = AwaitSnapshots(ctx, p, set.ids, req.GetName())
 		}
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // This file selects the store of a new volume, and starts and cancels moves between stores.
@@ -99,6 +100,10 @@ func planMove(st *catalog.State, v *argonv1.Volume, req *argonv1.SetVolumeReques
 		}
 		return checkNotMoving(v, "cannot change the move")
 	}
+	// A snapshot that only speeds up the next backup is not worth blocking the move.
+	v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool {
+		return s.GetBackupTargetId() != "" && len(lineage.Clones(st, v.GetMeta().GetId(), s.GetId())) == 0
+	})
 	_, recordName := driver.Engine(target)
 	if err := cmp.Or(checkMovable(st, v, req.GetStorage()), claimStore(st, nil, name, recordName, req.GetReplicas(), nil)); err != nil {
 		return err

@@ -91,6 +91,9 @@ type CreateOptions struct {
 	// TemporaryFor identifies the daemon process that is importing data into the volume. It is nil
 	// if the volume is not being imported.
 	TemporaryFor *argonv1.DaemonRun
+	// Restore names the backup with which the job BackupJob fills the volume.
+	Restore   *argonv1.VolumeRestore
+	BackupJob string
 	// Machine is the ID of the owning machine. The volume is created and removed with it.
 	Machine   string
 	Store     argonv1.VolumeStore
@@ -149,6 +152,8 @@ func planCreate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, store driver.
 		StoreName:       want.storeName,
 		Medium:          want.Medium,
 		TemporaryFor:    want.TemporaryFor,
+		Restore:         want.Restore,
+		BackupJobId:     want.BackupJob,
 	}
 	if want.Flatten {
 		v.Base.Flattening = true

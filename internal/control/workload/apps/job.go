@@ -42,7 +42,7 @@ func TaskState(g *argonv1.App, m *argonv1.Machine) TaskPhase {
 // Due returns when a cron job should next start: the first scheduled time after its last start, or
 // after its creation if it has never run.
 func Due(g *argonv1.App) (time.Time, error) {
-	s, err := parseSchedule(g.GetSpec().GetJob().GetSchedule(), g.GetSpec().GetJob().GetTimeZone())
+	s, err := ParseSchedule(g.GetSpec().GetJob().GetSchedule(), g.GetSpec().GetJob().GetTimeZone())
 	if err != nil {
 		return time.Time{}, err
 	}

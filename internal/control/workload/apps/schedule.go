@@ -24,11 +24,12 @@ const (
 
 // CheckSchedule validates a cron schedule and time zone.
 func CheckSchedule(text, zone string) error {
-	_, err := parseSchedule(text, zone)
+	_, err := ParseSchedule(text, zone)
 	return err
 }
 
-func parseSchedule(text, zone string) (cron.Schedule, error) {
+// ParseSchedule parses a cron schedule with the semantics of Vixie cron. An empty zone means UTC.
+func ParseSchedule(text, zone string) (cron.Schedule, error) {
 	location, err := time.LoadLocation(zone)
 	if err != nil {
 		return nil, fmt.Errorf("unknown time zone %q (want a name such as Europe/Berlin)", zone)

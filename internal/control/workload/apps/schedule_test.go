@@ -32,7 +32,7 @@ func TestScheduleMatchesVixieCron(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			times := strings.Fields(tt.times)
 			at, timeErr := time.Parse(layout, times[0])
-			s, err := parseSchedule(tt.schedule, tt.zone)
+			s, err := ParseSchedule(tt.schedule, tt.zone)
 			if err := errors.Join(timeErr, err); err != nil {
 				t.Fatal(err)
 			}
@@ -50,7 +50,7 @@ func FuzzScheduleAdvances(f *testing.F) {
 		f.Add(text, uint32(1792888200))
 	}
 	f.Fuzz(func(t *testing.T, text string, seconds uint32) {
-		s, err := parseSchedule(text, "Europe/Berlin")
+		s, err := ParseSchedule(text, "Europe/Berlin")
 		if err != nil {
 			return
 		}

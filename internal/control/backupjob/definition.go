@@ -1,0 +1,130 @@
+package backupjob
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/control/apply"
+	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/control/notify"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/accessops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// define collects the records that a restore needs in order to recreate the subject (invariant B1).
+func (j *job) define(ctx context.Context, c *capture) (d *argonv1.BackupDefinition, err error) {
+	if c.Meta == nil {
+		d, err = j.defineCluster(ctx, c.state)
+	} else {
+		d, err = j.defineWorkload(ctx, c)
+	}
+	if err != nil {
+		return nil, ops.Errorf(cmp.Or(reasonOf(err), ops.ReasonUnavailable), "read the definition of %s: %w", record.FormatSubject(j.spec.GetSubject()), err)
+	}
+	d.Machines = referencedMachines(c.state, d)
+	return d, nil
+}
+
+func (j *job) defineWorkload(ctx context.Context, c *capture) (d *argonv1.BackupDefinition, err error) {
+	st := c.state
+	d = &argonv1.BackupDefinition{App: proto.CloneOf(c.App), Checkpoint: c.checkpoint, Volumes: c.Volumes}
+	if d.Machine, err = j.Store.WithCloudInit(ctx, c.Machine); err != nil {
+		return nil, err
+	}
+	if c.App != nil {
+		d.App.History, d.Machine = nil, catalog.Named(&st.Machines, apps.Name(c.App, 1))
+	}
+	for _, nic := range c.Spec().GetNetworks() {
+		if n := st.Networks.Get(nic.GetNetworkId()); n != nil && !slices.Contains(d.Networks, n) {
+			d.Networks, d.FirewallRules = append(d.Networks, n), slices.AppendSeq(d.FirewallRules, st.RulesFor(nic.GetNetworkId()))
+		}
+	}
+	for _, id := range st.ImagesToRun(&argonv1.Machine{Meta: c.Meta, Spec: c.Spec()}) {
+		if i := st.Images.Get(id); i != nil {
+			d.Images = append(d.Images, i)
+		}
+	}
+	for _, use := range c.Spec().GetContainer().GetSecrets() {
+		if err := j.addSecret(ctx, d, catalog.Named(&st.Secrets, use.GetName()), use.GetVersion()); err != nil {
+			return nil, err
+		}
+	}
+	for _, v := range c.Volumes {
+		if !slices.Contains(c.Data(), v) {
+			j.warnf("volume %s is excluded, and would be restored empty", v.GetMeta().GetName())
+		}
+	}
+	return d, nil
+}
+
+// addSecret adds a version of a secret, or the latest if version is 0. s may be nil.
+func (j *job) addSecret(ctx context.Context, d *argonv1.BackupDefinition, s *argonv1.Secret, version uint32) error {
+	if s == nil {
+		return nil
+	}
+	value, err := j.Secrets.Open(ctx, s, cmp.Or(version, secret.Latest(s)))
+	d.Secrets = append(d.Secrets, &argonv1.BackupSecret{Meta: s.GetMeta(), Value: value, Registry: s.GetRegistry()})
+	return err
+}
+
+// defineCluster collects the configuration that is independent of the cluster's servers. It omits the
+// CA, sessions, and the keys of Ceph stores and of backup targets.
+func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*argonv1.BackupDefinition, error) {
+	d := &argonv1.BackupDefinition{
+		Settings: st.Cluster.GetSettings(), Projects: permanent(st, &st.Projects), Users: permanent(st, &st.Users), Groups: permanent(st, &st.Groups),
+		Notifiers: permanent(st, &st.Notifiers), DevicePools: permanent(st, &st.DevicePools), Policies: permanent(st, &st.BackupPolicies),
+		Networks: permanent(st, &st.Networks), FirewallRules: permanent(st, &st.Firewall),
+		FloatingIps: slices.DeleteFunc(permanent(st, &st.FloatingIPs), (*argonv1.FloatingIP).GetRemoving),
+	}
+	if name := j.spec.GetPolicy(); name != "" {
+		p := catalog.Named(&st.BackupPolicies, name)
+		if p == nil {
+			return nil, ops.NotFound(catalog.KindBackupPolicy, name)
+		}
+		d.Covered = backups.Covered(st, p)
+	}
+	secrets := slices.DeleteFunc(permanent(st, &st.Secrets), func(s *argonv1.Secret) bool {
+		return s.GetMeta().GetProject() == record.InternalProject || cephrecord.StoreWithKey(st.InProjectOf(s), s.GetMeta().GetName()) != nil
+	})
+	for _, u := range d.GetUsers() {
+		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, accessops.TOTPSecretName(u)))
+	}
+	for _, n := range d.GetNotifiers() {
+		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, notify.SecretName(n)))
+	}
+	for _, s := range secrets {
+		if err := j.addSecret(ctx, d, s, 0); err != nil {
+			j.warnf("secret %s is not in the backup: %v", record.QualifiedName(s), err)
+			d.Secrets = d.Secrets[:len(d.Secrets)-1]
+		}
+	}
+	return d, nil
+}
+
+// permanent returns the records of all projects, except those of a drill.
+func permanent[R record.Named](st *catalog.State, records *catalog.Records[R]) []R {
+	return slices.DeleteFunc(slices.Collect(records.Values()), func(r R) bool {
+		if p, ok := any(r).(*argonv1.Project); ok {
+			return backups.InDrill(st, p.GetMeta().GetName())
+		}
+		return backups.InDrill(st, r.GetMeta().GetProject())
+	})
+}
+
+func referencedMachines(st *catalog.State, d *argonv1.BackupDefinition) (list []*argonv1.Meta) {
+	for _, r := range apply.References(&argonv1.BackupDefinition{FirewallRules: d.GetFirewallRules(), FloatingIps: d.GetFloatingIps()}) {
+		if meta := st.Machines.Get(r.Name).GetMeta(); meta != nil && !slices.Contains(list, meta) {
+			list = append(list, meta)
+		}
+	}
+	return list
+}

@@ -1,0 +1,130 @@
+package backupjob
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backup/repo"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/control/ops/backupops"
+)
+
+const (
+	// A prune waits this long for running backups before it leaves the unused chunks to the next one.
+	manualPruneWait, scheduledPruneWait = 30 * time.Second, 6 * time.Hour
+	// maxDamagedIDs bounds the size of a target's record.
+	maxDamagedIDs = 10_000
+)
+
+// verify checks the backups in the job's entries, or all backups.
+func (j *job) verify(ctx context.Context) (string, error) {
+	var ids []string
+	for _, e := range j.spec.GetEntries() {
+		ids = append(ids, e.GetBackupId())
+	}
+	result, err := j.repo.Verify(ctx, ids, func(done, total int64) { j.meter.set("verifying", done, total) })
+	if err != nil {
+		return "", j.targetError(err)
+	}
+	if result.RecordErr != nil {
+		j.warnf("later backups may inherit the damage, because it could not be recorded in the repository: %v", result.RecordErr)
+	}
+	damaged := slices.Sorted(maps.Keys(result.Damaged))
+	for _, id := range damaged {
+		j.warnf("backup %s: %v", id, result.Damaged[id])
+	}
+	err = j.updateTarget(ctx, func(t *argonv1.BackupTarget) {
+		if backupops.ForgetDamage(t, ids...); len(ids) == 0 {
+			t.DamagedBackupIds = nil
+		}
+		t.DamagedBackupIds = append(t.DamagedBackupIds, damaged[max(0, len(damaged)-maxDamagedIDs):]...)
+	})
+	if len(damaged) > 0 {
+		err = fmt.Errorf("found damage in %d of %s: the next backup uploads the damaged chunks again if the source still has their data",
+			len(damaged), english.Plural(result.Backups, "backup", ""))
+	}
+	return english.Plural(result.Backups, "backup is", "backups are") + " intact", err
+}
+
+func (j *job) updateTarget(ctx context.Context, change func(*argonv1.BackupTarget)) error {
+	return j.retry(ctx, func(ctx context.Context) error { return backupops.UpdateTarget(ctx, j.Parts, j.target, change) })
+}
+
+// expired returns the IDs of the backups that the retention rules no longer keep. If subject is not
+// nil, it considers only that subject's backups.
+func (j *job) expired(ctx context.Context, subject *argonv1.BackupSubject) ([]string, error) {
+	all, _, err := j.repo.List(ctx)
+	if err != nil {
+		return nil, j.targetError(err)
+	}
+	st, err := j.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(all, func(b *argonv1.Backup) bool { return subject != nil && !proto.Equal(b.GetSubject(), subject) })
+	if t := st.BackupTargets.Get(j.target.GetMeta().GetId()); backups.MayDelete(t) {
+		return backups.Expired(st, t, all, j.Now()), nil
+	}
+	return nil, nil
+}
+
+// applyRetention removes the expired backups of the job's subject.
+func (j *job) applyRetention(ctx context.Context) error {
+	ids, err := j.expired(ctx, j.spec.GetSubject())
+	for _, id := range ids {
+		err = cmp.Or(err, j.repo.Remove(ctx, id))
+	}
+	if err != nil || len(ids) == 0 {
+		return err
+	}
+	return j.updateTarget(ctx, func(t *argonv1.BackupTarget) { backupops.ForgetDamage(t, ids...) })
+}
+
+// prune removes all expired backups and deletes the unused chunks.
+func (j *job) prune(ctx context.Context) (string, error) {
+	expired, err := j.expired(ctx, nil)
+	if err != nil {
+		return "", err
+	}
+	o := repo.PruneOptions{Remove: expired, DryRun: j.spec.GetDryRun(), Wait: manualPruneWait, Progress: j.meter.set, Ended: j.sessionEnded}
+	if j.spec.GetStartedBy() == scheduler {
+		o.Wait = scheduledPruneWait
+	}
+	result, err := j.repo.Prune(ctx, o)
+	if err != nil {
+		return "", j.targetError(err)
+	}
+	count, freed := english.Plural(len(expired), "backup", ""), humanize.IBytes(uint64(result.FreedBytes))
+	if o.DryRun {
+		for _, id := range expired {
+			j.warnf("backup %s has expired", id)
+		}
+		return fmt.Sprintf("would remove %s and free up to %s", count, freed), nil
+	}
+	if result.DeferredBytes > 0 {
+		j.warnf("a later prune will free up to %s, because a backup or a restore is running or was interrupted recently", humanize.IBytes(uint64(result.DeferredBytes)))
+	}
+	return fmt.Sprintf("removed %s and freed %s; the target holds %s", count, freed, humanize.IBytes(uint64(result.StoredBytes))),
+		j.updateTarget(ctx, func(t *argonv1.BackupTarget) {
+			backupops.ForgetDamage(t, expired...)
+			t.StoredBytes = uint64(result.StoredBytes)
+		})
+}
+
+// sessionEnded reports whether a session belongs to a job of this cluster that has ended. Such a job
+// could not close its session if the target was unreachable.
+func (j *job) sessionEnded(id string) bool {
+	owner := catalog.Named(&j.View.State().BackupJobs, id)
+	return owner != nil && !record.JobActive(owner)
+}

@@ -1,0 +1,279 @@
+package backupjob
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/backupops"
+)
+
+// A subject is restored in three steps. Its networks, images and secrets are created if they are missing.
+// Its volumes are staged: created under temporary names, and filled by their primaries. One transaction
+// then names the volumes and creates or replaces the workload, so a failed restore changes no workload.
+
+const (
+	// parallelRestores is the number of subjects that a recovery restores at once.
+	parallelRestores = 8
+	// stallLimit is how long a staged volume may make no progress before its restore fails.
+	stallLimit = 10 * time.Minute
+)
+
+// restoreJob holds the state that the entries of a restore, a recovery or a drill share.
+type restoreJob struct {
+	*job
+	options *argonv1.RestoreOptions
+	entries []*restorer
+	// shared serializes the creation of objects that several entries may need, and guards rules.
+	shared sync.Mutex
+	// rules holds the firewall rules and floating IPs that wait for their machines.
+	rules []pendingRule
+}
+
+// restorer restores one backup.
+type restorer struct {
+	*restoreJob
+	index      int
+	backup     *argonv1.Backup
+	definition *argonv1.BackupDefinition
+	// to is the destination.
+	to *argonv1.BackupSubject
+	// names maps the references in the definition to the objects in this cluster.
+	names map[ops.Resource]string
+	// copied is the number of bytes that have been reported as progress.
+	copied int64
+}
+
+func (j *job) isDrill() bool { return j.spec.GetType() == record.JobDrill }
+
+// restore executes a restore or a recovery.
+func (j *job) restore(ctx context.Context) (string, error) {
+	if err := j.restoreEntries(ctx, func(*restoreJob) error { return nil }); err != nil {
+		return "", err
+	}
+	return summarize(j.current(), j.Now())
+}
+
+// restoreEntries restores the job's backups, and calls created once all subjects exist. An entry that
+// fails gets an error in the job's record, and does not stop the others.
+func (j *job) restoreEntries(ctx context.Context, created func(*restoreJob) error) error {
+	// The session keeps other clusters from pruning the data. A read-only target cannot have one.
+	if session, err := j.repo.Begin(ctx, j.spec.GetMeta().GetName()); err == nil {
+		defer j.closeSession(session)
+	}
+	r := &restoreJob{job: j, options: j.spec.GetOptions()}
+	for i, e := range j.spec.GetEntries() {
+		to := proto.CloneOf(cmp.Or(j.spec.GetSubject(), e.GetSubject()))
+		if j.isDrill() {
+			to.Project = "drill-" + shortHash(j.id, to.GetProject())
+		}
+		r.entries = append(r.entries, &restorer{restoreJob: r, index: i, to: to})
+	}
+	j.meter.set("restoring", 0, 0)
+	err := r.forEach(ctx, (*restorer).load)
+	for _, kinds := range [][]string{{catalog.KindCluster}, {backups.KindShare, catalog.KindVolume}, {catalog.KindMachine, catalog.KindApp}} {
+		err = cmp.Or(err, r.forEach(ctx, (*restorer).restore, kinds...))
+	}
+	if err != nil {
+		return err
+	}
+	r.finishRules(ctx)
+	if err := created(r); err != nil || !r.options.GetLive() {
+		return err
+	}
+	return r.forEach(ctx, (*restorer).awaitLive, catalog.KindMachine)
+}
+
+// forEach runs a step for the entries of the given kinds, or of all kinds, that have not failed.
+func (r *restoreJob) forEach(ctx context.Context, step func(*restorer, context.Context) error, kinds ...string) error {
+	var steps errgroup.Group
+	steps.SetLimit(parallelRestores)
+	for _, e := range r.entries {
+		if ctx.Err() != nil || e.entry().GetError() != "" || !ops.MatchesAny(e.to.GetKind(), kinds) {
+			continue
+		}
+		steps.Go(func() error {
+			ctx := ops.WithProject(ctx, e.to.GetProject())
+			if r.spec.GetRestricted() { // A caller without rights gets every check that applies to tenants.
+				ctx = ops.WithCaller(ctx, ops.Caller{})
+			}
+			failure := r.retry(ctx, func(ctx context.Context) error { return step(e, ctx) })
+			if failure == nil || ctx.Err() != nil {
+				return nil
+			}
+			text := clip(failure.Error(), min(maxTextBytes, maxEntryBytes/len(r.entries)))
+			return r.retry(ctx, func(ctx context.Context) error {
+				return r.update(ctx, func(own *argonv1.BackupJob) { own.Entries[e.index].Error = text })
+			})
+		})
+	}
+	return cmp.Or(steps.Wait(), ctx.Err())
+}
+
+// summarize describes the outcome of a job's entries, and the age of the restored data.
+func summarize(j *argonv1.BackupJob, now time.Time) (string, error) {
+	var failed []string
+	oldest := now
+	for _, e := range j.GetEntries() {
+		switch taken := e.GetTime().AsTime(); {
+		case e.GetError() != "" && j.GetType() == record.JobRestore:
+			return "", errors.New(e.GetError())
+		case e.GetError() != "":
+			failed = append(failed, record.FormatSubject(e.GetSubject()))
+		case taken.Before(oldest):
+			oldest = taken
+		}
+	}
+	age, count := now.Sub(oldest).Round(time.Second), english.Plural(len(j.GetEntries()), "backup", "")
+	switch {
+	case len(failed) > 0:
+		return "", fmt.Errorf("%d of %s failed: %s", len(failed), count, strings.Join(failed, ", "))
+	case j.GetType() == record.JobRestore:
+		return fmt.Sprintf("restored %s; the data is %v old", record.FormatSubject(j.GetSubject()), age), nil
+	case j.GetType() == record.JobDrill:
+		return fmt.Sprintf("restored, checked and removed %s; the oldest data is %v old", count, age), nil
+	}
+	return fmt.Sprintf("restored %s; the oldest data is %v old", count, age), nil
+}
+
+func shortHash(parts ...string) string {
+	sum := sha256.Sum256([]byte(strings.Join(parts, "\x00")))
+	return hex.EncodeToString(sum[:4])
+}
+
+// withSuffix appends a suffix to a name, which it shortens if necessary.
+func withSuffix(name, suffix string) string {
+	return fmt.Sprintf("%.*s-%s", 62-len(suffix), name, suffix)
+}
+
+func (r *restorer) entry() *argonv1.BackupJobEntry {
+	return cmp.Or(r.current(), r.spec).GetEntries()[r.index]
+}
+
+func (r *restorer) markRestored(own *argonv1.BackupJob) { own.Entries[r.index].Restored = true }
+
+// notef adds a warning about this entry to the job.
+func (r *restorer) notef(format string, args ...any) {
+	r.warnf("%s: %s", record.FormatSubject(cmp.Or(r.spec.GetSubject(), r.backup.GetSubject())), fmt.Sprintf(format, args...))
+}
+
+// load reads the entry's manifest and definition.
+func (r *restorer) load(ctx context.Context) (err error) {
+	if r.backup, err = r.repo.Get(ctx, r.entry().GetBackupId()); err == nil {
+		r.definition, err = r.repo.Definition(ctx, r.backup)
+	}
+	if err != nil {
+		return r.targetError(err)
+	}
+	d := r.definition
+	if err := checkDefinition(r.to.GetKind(), d); err != nil {
+		return err
+	}
+	if r.options.GetDiscardMemory() || r.isDrill() {
+		d.Checkpoint, d.Volumes = nil, slices.DeleteFunc(d.Volumes, func(v *argonv1.Volume) bool { return v.GetCheckpointId() != "" })
+	}
+	r.meter.add(0, r.dataBytes())
+	return nil
+}
+
+// checkDefinition rejects a definition that lacks the records of its kind. The usual validation of new
+// records covers their content.
+func checkDefinition(kind string, d *argonv1.BackupDefinition) error {
+	isApp := d.GetApp().GetMeta() != nil && d.GetApp().GetSpec().GetTemplate().GetContainer() != nil && d.GetCheckpoint() == nil
+	valid := map[string]bool{
+		catalog.KindCluster: len(d.GetVolumes()) == 0,
+		catalog.KindVolume:  len(d.GetVolumes()) == 1 && d.GetMachine() == nil && d.GetApp() == nil && d.GetCheckpoint() == nil,
+		catalog.KindMachine: d.GetMachine().GetMeta() != nil && d.GetMachine().GetSpec() != nil && d.GetApp() == nil && len(d.GetVolumes()) > 0,
+		catalog.KindApp:     isApp && !record.IsShare(d.GetApp()) && record.ServerMount(d.GetApp().GetSpec().GetTemplate()) == nil,
+		backups.KindShare:   isApp && record.IsShare(d.GetApp()) && len(d.GetApp().GetSpec().GetVolumes()) == 1,
+	}[kind]
+	if !valid {
+		return ops.Errorf(ops.ReasonDamaged, "the backup does not define a valid %.20s", kind)
+	}
+	return nil
+}
+
+// blobOf returns the content of a volume in the definition, or nil if the volume was excluded.
+func (r *restorer) blobOf(v *argonv1.Volume) *argonv1.BackupBlob {
+	return r.blob(v.GetMeta().GetName(), record.ItemVolume, record.ItemMemory)
+}
+
+func (r *restorer) blob(name string, types ...argonv1.BackupItemType) *argonv1.BackupBlob {
+	for _, item := range r.backup.GetItems() {
+		if item.GetName() == name && slices.Contains(types, item.GetType()) {
+			return item.GetBlob()
+		}
+	}
+	return nil
+}
+
+func (r *restorer) dataBytes() (n int64) {
+	for _, v := range r.definition.GetVolumes() {
+		n += int64(r.blobOf(v).GetDataBytes())
+	}
+	return n
+}
+
+func (r *restorer) restore(ctx context.Context) error {
+	st, err := r.CurrentState(ctx)
+	switch {
+	case err != nil:
+		return err
+	case r.to.GetKind() == catalog.KindCluster:
+		return r.restoreCluster(ctx)
+	case r.entry().GetRestored():
+		return nil
+	}
+	if _, err := backupops.Replaced(st, r.to, r.options); reasonOf(err) == ops.ReasonExists && r.spec.GetType() == record.JobRecover {
+		return errors.New("already exists, and was left unchanged")
+	} else if err != nil {
+		return err
+	}
+	for _, step := range []func(context.Context) error{r.createDependencies, r.stage, r.dryRun, r.awaitStaged, r.commit} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	r.createRules(ctx)
+	return nil
+}
+
+// dryRun finds conflicts before the data is copied.
+func (r *restorer) dryRun(ctx context.Context) error {
+	st, err := r.CurrentState(ctx)
+	if err == nil {
+		_, err = r.DryRun(ctx, st, func(st *catalog.State, txn *catalog.Txn) error { return (&plan{restorer: r, txn: txn}).build(st) })
+	}
+	return err
+}
+
+func (r *restorer) commit(ctx context.Context) error {
+	var p *plan
+	_, err := r.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		p = &plan{restorer: r, txn: txn}
+		return cmp.Or(p.build(st), r.edit(st, txn, r.markRestored))
+	})
+	if err != nil || len(p.notes) == 0 {
+		return err
+	}
+	for _, note := range p.notes {
+		r.notef("%s", note)
+	}
+	return r.update(ctx, nil)
+}

@@ -1,0 +1,222 @@
+package backupjob
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/notify"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/accessops"
+	"github.com/argon-cluster/argon/internal/control/ops/backupops"
+	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/control/ops/deviceops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/notifierops"
+	"github.com/argon-cluster/argon/internal/control/ops/secretops"
+)
+
+// restoreCluster creates the parts of a cluster's configuration that this cluster lacks. An object that
+// cannot be created causes only a warning, because it must not hold up a recovery.
+func (r *restorer) restoreCluster(ctx context.Context) error {
+	d := r.definition
+	err := cmp.Or(
+		restoreEach(ctx, r, catalog.KindProject, d.GetProjects(), r.restoreProject),
+		restoreEach(ctx, r, catalog.KindNetwork, d.GetNetworks(), r.restoreNetwork),
+		restoreEach(ctx, r, catalog.KindProject, d.GetProjects(), r.shareNetworks),
+		restoreEach(ctx, r, catalog.KindGroup, d.GetGroups(), r.restoreGroup),
+		restoreEach(ctx, r, catalog.KindUser, d.GetUsers(), r.restoreUser),
+		restoreEach(ctx, r, catalog.KindSecret, d.GetSecrets(), r.restoreSecret),
+		restoreEach(ctx, r, catalog.KindNotifier, d.GetNotifiers(), r.restoreNotifier),
+		restoreEach(ctx, r, catalog.KindDevicePool, d.GetDevicePools(), r.restoreDevicePool),
+		restoreEach(ctx, r, catalog.KindBackupPolicy, d.GetPolicies(), r.restorePolicy),
+		r.restoreSettings(ctx),
+	)
+	if err != nil {
+		return err
+	}
+	r.shared.Lock()
+	defer r.shared.Unlock()
+	for _, rule := range d.GetFirewallRules() {
+		r.addRule(rule.GetMeta().GetProject(), rule)
+	}
+	for _, ip := range d.GetFloatingIps() {
+		r.addRule(ip.GetMeta().GetProject(), ip)
+	}
+	r.createRulesLocked(ctx)
+	return r.update(ctx, r.markRestored)
+}
+
+// restoreEach calls restore for each record, in the record's project. It returns only transient errors.
+func restoreEach[R record.Named](ctx context.Context, r *restorer, kind string, records []R, restore func(context.Context, *catalog.State, R) error) error {
+	return eachWithState(ctx, r.Parts, records, func(ctx context.Context, st *catalog.State, saved R) error {
+		project := saved.GetMeta().GetProject()
+		var err error
+		if saved.GetMeta() != nil && project != record.InternalProject {
+			err = restore(ops.WithProject(ctx, project), st.In(project), saved)
+		}
+		if err == nil || isTransient(err) || ctx.Err() != nil {
+			return err
+		}
+		if reasonOf(err) != ops.ReasonExists && !errors.Is(err, catalog.ErrExists) {
+			r.notef("%s %s was not restored: %v", kind, record.QualifiedName(saved), err)
+		}
+		return nil
+	})
+}
+
+// createRecord creates a record without further validation.
+func (j *job) createRecord(ctx context.Context, saved catalog.Record) error {
+	return j.Update(ctx, func(_ *catalog.State, txn *catalog.Txn) error {
+		txn.Create(saved)
+		return nil
+	})
+}
+
+// restoreProject keeps the project's ID, so that new backups are deduplicated against the old ones.
+func (r *restorer) restoreProject(ctx context.Context, _ *catalog.State, saved *argonv1.Project) error {
+	p := &argonv1.Project{Meta: &argonv1.Meta{Id: saved.GetMeta().GetId(), Name: saved.GetMeta().GetName()}, Spec: &argonv1.ProjectSpec{}}
+	proto.Merge(p.Spec, saved.GetSpec())
+	p.Spec.NetworkIds = nil
+	if err := ops.CheckName(catalog.KindProject, p.GetMeta().GetName()); err != nil {
+		return err
+	}
+	return r.createRecord(ctx, p)
+}
+
+// shareNetworks gives a project that this job has created its access to bridged networks.
+func (r *restorer) shareNetworks(ctx context.Context, st *catalog.State, saved *argonv1.Project) (err error) {
+	spec := &argonv1.ProjectSpec{}
+	for _, n := range r.definition.GetNetworks() {
+		if slices.Contains(saved.GetSpec().GetNetworkIds(), n.GetMeta().GetId()) {
+			spec.NetworkIds = append(spec.NetworkIds, n.GetMeta().GetName())
+		}
+	}
+	if p := st.Projects.Get(saved.GetMeta().GetId()); len(spec.GetNetworkIds()) > 0 && p.GetMeta().GetCreatedRevision() > r.spec.GetMeta().GetCreatedRevision() {
+		_, err = accessops.Access{Parts: r.Parts}.SetProject(ctx, &argonv1.SetProjectRequest{Name: p.GetMeta().GetName(), Spec: spec})
+	}
+	return err
+}
+
+// restoreNetwork creates a network. It replaces the default network of a cluster that has no workloads,
+// because that network was created automatically, with other subnets.
+func (r *restorer) restoreNetwork(ctx context.Context, st *catalog.State, saved *argonv1.Network) error {
+	name := saved.GetMeta().GetName()
+	if n := catalog.Named(&st.Networks, name); n != nil {
+		if name != record.DefaultNetwork || st.Machines.Len()+st.Apps.Len() > 0 || proto.Equal(n.GetSpec(), saved.GetSpec()) {
+			return nil
+		}
+		if _, err := (networkops.Networks{Parts: r.Parts}).RemoveNetwork(ctx, &argonv1.RemoveNetworkRequest{Name: name}); err != nil {
+			return err
+		}
+	}
+	return r.newNetwork(ctx, saved)
+}
+
+// ownRoles drops the roles in projects that have only the name of a saved project.
+func (r *restorer) ownRoles(st *catalog.State, roles []*argonv1.RoleBinding) []*argonv1.RoleBinding {
+	return slices.DeleteFunc(slices.Clone(roles), func(b *argonv1.RoleBinding) bool {
+		key := record.ProjectKey(b.GetProject())
+		same := func(p *argonv1.Project) bool { return p.GetMeta().GetId() == st.ProjectByKey(key).GetMeta().GetId() }
+		return key != "" && !slices.ContainsFunc(r.definition.GetProjects(), same)
+	})
+}
+
+func (r *restorer) restoreGroup(ctx context.Context, st *catalog.State, saved *argonv1.Group) error {
+	spec := cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.GroupSpec{})
+	spec.Roles = r.ownRoles(st, spec.GetRoles())
+	_, err := accessops.Access{Parts: r.Parts}.CreateGroup(ctx, &argonv1.CreateGroupRequest{Name: saved.GetMeta().GetName(), Spec: spec})
+	return err
+}
+
+// restoreUser creates a user with the saved password and second factor. The account is disabled,
+// because it may have been removed on purpose, or may be how the cluster was compromised.
+func (r *restorer) restoreUser(ctx context.Context, st *catalog.State, saved *argonv1.User) error {
+	name, u := saved.GetMeta().GetName(), proto.CloneOf(saved)
+	if catalog.Named(&st.Users, name) != nil || u.GetSpec() == nil {
+		return nil
+	}
+	u.Meta, u.Spec.Roles, u.Spec.Disabled = &argonv1.Meta{Id: catalog.NewID(), Name: name}, r.ownRoles(st, u.GetSpec().GetRoles()), true
+	r.notef("restored users are disabled: review and enable them")
+	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		if txn.Create(u); !u.GetTotpEnabled() {
+			return nil
+		}
+		value := r.internalSecret(accessops.TOTPSecretName(saved))
+		if value == "" {
+			return errors.New("the backup lacks the user's second factor")
+		}
+		return secretops.PutInternal(ctx, r.Secrets, st, txn, accessops.TOTPSecretName(u), []byte(value), r.Now())
+	})
+}
+
+func (r *restorer) internalSecret(name string) string {
+	for _, s := range r.definition.GetSecrets() {
+		if s.GetMeta().GetProject() == record.InternalProject && s.GetMeta().GetName() == name {
+			return string(s.GetValue())
+		}
+	}
+	return ""
+}
+
+func (r *restorer) restoreSecret(ctx context.Context, st *catalog.State, saved *argonv1.BackupSecret) error {
+	name := saved.GetMeta().GetName()
+	if err := ops.CheckName(catalog.KindSecret, name); err != nil || catalog.Named(&st.Secrets, name) != nil {
+		return err
+	}
+	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		s := &argonv1.Secret{Meta: st.NewMeta(name), Registry: saved.GetRegistry()}
+		err := cmp.Or(ops.SetLabels(catalog.KindSecret, s.GetMeta(), saved.GetMeta().GetLabels(), nil), r.Secrets.Add(ctx, st.Cluster.GetSecretKeyId(), s, saved.GetValue(), r.Now()))
+		txn.SealedBy(ctx, st.Cluster.GetSecretKeyId()).Create(s)
+		return err
+	})
+}
+
+func (r *restorer) restoreNotifier(ctx context.Context, _ *catalog.State, saved *argonv1.Notifier) error {
+	_, err := notifierops.Notifiers{Parts: r.Parts}.CreateNotifier(ctx, &argonv1.CreateNotifierRequest{
+		Name: saved.GetMeta().GetName(), Spec: saved.GetSpec(), Secret: new(r.internalSecret(notify.SecretName(saved))),
+	})
+	return err
+}
+
+func (r *restorer) restoreDevicePool(ctx context.Context, _ *catalog.State, saved *argonv1.DevicePool) error {
+	_, err := deviceops.Pools{Parts: r.Parts}.CreateDevicePool(ctx, &argonv1.CreateDevicePoolRequest{Name: saved.GetMeta().GetName(), Spec: saved.GetSpec()})
+	return err
+}
+
+// restorePolicy creates a paused policy, so that a half-recovered cluster makes no backups.
+func (r *restorer) restorePolicy(ctx context.Context, _ *catalog.State, saved *argonv1.BackupPolicy) error {
+	name, spec := saved.GetMeta().GetName(), cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.BackupPolicySpec{})
+	if spec.Paused = true; name == r.backup.GetPolicy() { // The target may have another name here.
+		spec.Target = r.spec.GetTarget()
+	}
+	_, err := backupops.Policies{Parts: r.Parts}.CreateBackupPolicy(ctx, &argonv1.CreateBackupPolicyRequest{Name: name, Spec: spec})
+	if err == nil {
+		r.notef("backup policy %s is paused: resume it once the recovery is complete", name)
+	}
+	return err
+}
+
+// restoreSettings copies the settings that do not depend on the site to a cluster without workloads.
+func (r *restorer) restoreSettings(ctx context.Context) error {
+	if st := r.View.State(); st.Machines.Len()+st.Apps.Len() > 0 {
+		return nil
+	}
+	s := r.definition.GetSettings()
+	_, err := clusterops.Cluster{Parts: r.Parts}.SetCluster(ctx, &argonv1.SetClusterRequest{Settings: &argonv1.Settings{
+		ReplicaGrace: s.GetReplicaGrace(), VoterGrace: s.GetVoterGrace(), ScrubInterval: s.GetScrubInterval(), ScrubOff: s.GetScrubOff(),
+		CpuOvercommit: s.GetCpuOvercommit(), MaxUnpackedImageBytes: s.GetMaxUnpackedImageBytes(), ImportAllow: s.GetImportAllow(),
+		Balance: s.GetBalance(), BalanceHours: s.GetBalanceHours(), BalanceBytesPerSecond: s.GetBalanceBytesPerSecond(), BalanceLinkMoves: s.GetBalanceLinkMoves(),
+	}})
+	if err != nil && !isTransient(err) {
+		r.notef("the settings were not restored: %v", err)
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,353 @@
+package backupjob
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/apply"
+	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/control/ops/backupops"
+	"github.com/argon-cluster/argon/internal/control/ops/machineops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/volume/driver"
+)
+
+const (
+	desiredRunning = argonv1.DesiredState_DESIRED_STATE_RUNNING
+	desiredStopped = argonv1.DesiredState_DESIRED_STATE_STOPPED
+	untrusted      = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
+)
+
+// plan builds the transaction that commits a restore. It does no I/O.
+type plan struct {
+	*restorer
+	txn *catalog.Txn
+	// old is the workload that is replaced, if any.
+	old backups.Workload
+	// workloadID and checkpointID identify the restored records.
+	workloadID, checkpointID string
+	// volumeIDs maps the IDs in the definition to those of the new volumes.
+	volumeIDs map[string]string
+	// users holds the updated records of the stopped machines and instances that had a replaced volume.
+	users map[string]*argonv1.Machine
+	// notes describes the differences from the backup.
+	notes []string
+}
+
+func (p *plan) notef(format string, args ...any) {
+	p.notes = append(p.notes, fmt.Sprintf(format, args...))
+}
+
+// isCopy reports whether the subject gets another name or project, so that the original may still exist.
+func (r *restorer) isCopy() bool { return !proto.Equal(r.backup.GetSubject(), r.to) }
+
+func (p *plan) build(st *catalog.State) (err error) {
+	if p.old, err = backupops.Replaced(st, p.to, p.options); err != nil {
+		return err
+	}
+	p.workloadID, p.checkpointID = cmp.Or(p.old.Meta.GetId(), catalog.NewID()), catalog.NewID()
+	p.volumeIDs, p.users = map[string]string{}, map[string]*argonv1.Machine{}
+	for _, saved := range p.definition.GetVolumes() {
+		if err := p.volume(st, saved); err != nil {
+			return err
+		}
+	}
+	for id, m := range p.users {
+		if id != p.workloadID {
+			p.txn.Put(m)
+		}
+	}
+	switch st, _ = p.txn.Preview(st); p.to.GetKind() {
+	case catalog.KindVolume:
+		return nil
+	case catalog.KindMachine:
+		return p.machine(st)
+	}
+	return p.app(st)
+}
+
+// copyLabels gives a restored record its labels. A copy inherits them, so that pruning by the original's
+// labels does not remove it.
+func (p *plan) copyLabels(to, saved *argonv1.Meta) error {
+	to.Labels, to.DeletionProtection = nil, saved.GetDeletionProtection() && !p.isCopy()
+	err := ops.SetLabels(p.to.GetKind(), to, saved.GetLabels(), nil)
+	if to.InheritedLabels = saved.GetInheritedLabels(); p.isCopy() {
+		ops.InheritLabels(to, saved)
+	}
+	return err
+}
+
+// volume hands a staged volume over under its final name.
+func (p *plan) volume(st *catalog.State, saved *argonv1.Volume) error {
+	staged, err := p.staged(st, saved)
+	if err != nil {
+		return err
+	}
+	v, name := proto.CloneOf(staged), p.volumeName(saved.GetMeta().GetName())
+	p.volumeIDs[saved.GetMeta().GetId()] = v.GetMeta().GetId()
+	v.BackupJobId, v.Medium, v.FloppyBytes = "", saved.GetMedium(), saved.GetFloppyBytes()
+	switch {
+	case saved.GetCheckpointId() != "":
+		name, v.CheckpointId = "memory-"+strings.ToLower(p.checkpointID), p.checkpointID
+	case p.to.GetKind() == catalog.KindMachine:
+		if v.OriginalId = record.OriginalID(saved); saved.GetOwnerMachineId() != "" || p.isCopy() {
+			v.OwnerMachineId = p.workloadID
+		}
+	case record.Trusted(saved): // The manifest is authentic, so only a server's kernel has written this file system.
+		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED
+	}
+	if err := cmp.Or(ops.CheckName(catalog.KindVolume, name), p.copyLabels(v.GetMeta(), saved.GetMeta())); err != nil {
+		return err
+	}
+	if old := catalog.Named(&st.Volumes, name); old != nil {
+		err = p.replaceVolume(st, proto.CloneOf(old), v)
+	} else {
+		v.Meta.Name = name
+		p.txn.PutVolume(v, staged)
+	}
+	if p.blobOf(saved) == nil {
+		p.notef("volume %s is empty, because it was excluded from the backup", name)
+	} else if len(v.GetLostRanges()) > 0 && v.GetRestore() == nil {
+		p.notes = append(p.notes, describeLoss(v))
+	}
+	return err
+}
+
+// replaceVolume puts v in the place of old, and keeps old under v's staged name.
+func (p *plan) replaceVolume(st *catalog.State, old, v *argonv1.Volume) error {
+	name, user := old.GetMeta().GetName(), volumeops.MachineUsing(st, old)
+	own := slices.ContainsFunc(p.old.Volumes, func(o *argonv1.Volume) bool { return o.GetMeta().GetName() == name })
+	switch {
+	case !p.options.GetReplace():
+		return ops.Errorf(ops.ReasonExists, "volume %s already exists: restore under another name with --as, or in place with --replace", name)
+	case user != nil && !own:
+		return ops.Errorf(ops.ReasonInUse, "volume %s now belongs to %s: restore under another name with --as", name, volumeops.DescribeOwner(user))
+	case user != nil && old.GetMedium() != v.GetMedium() && p.to.GetKind() == catalog.KindVolume, old.GetCheckpointId() != "", old.GetBackupJobId() != "":
+		return ops.Errorf(ops.ReasonUnsuitable, "volume %s is another kind of device than the volume in the backup", name)
+	case record.IsContainer(user) && !record.Trusted(v):
+		return ops.Errorf(ops.ReasonUnsuitable, "volume %s is mounted by an app, but the volume in the backup is not trusted", name)
+	case record.Active(user) && p.to.GetKind() != catalog.KindVolume:
+		return ops.Errorf(ops.ReasonBusy, "%s is still stopping", volumeops.DescribeOwner(user))
+	}
+	if err := cmp.Or(volumeops.CheckIdle(st, old, "cannot replace"), ops.CheckUnprotected(catalog.KindVolume, old.GetMeta())); err != nil {
+		return err
+	}
+	if id := user.GetMeta().GetId(); user != nil {
+		m := cmp.Or(p.users[id], proto.CloneOf(user))
+		if i := slices.Index(m.GetSpec().GetVolumeIds(), old.GetMeta().GetId()); i >= 0 {
+			m.Spec.VolumeIds[i] = v.GetMeta().GetId()
+		}
+		if p.users[id], m.Assignment.ActiveHardware = m, nil; !record.IsContainer(m) {
+			v.Trust, v.OwnerMachineId, v.OriginalId = untrusted, old.GetOwnerMachineId(), cmp.Or(v.GetOriginalId(), record.OriginalID(old))
+		}
+	}
+	if !record.Trusted(old) {
+		old.Trust = untrusted
+	}
+	old.OwnerMachineId, old.Meta.Labels, old.Meta.InheritedLabels = "", map[string]string{backups.LabelBackup: backups.Exclude}, nil
+	p.txn.SwapVolumeNames(old, v)
+	p.notef("the previous content of volume %s is kept in volume %s: remove it once you have checked the restore", name, old.GetMeta().GetName())
+	return nil
+}
+
+func (p *plan) meta(saved *argonv1.Meta) (*argonv1.Meta, error) {
+	meta := cmp.Or(proto.CloneOf(p.old.Meta), &argonv1.Meta{Id: p.workloadID, Name: p.to.GetName(), Project: p.to.GetProject()})
+	if p.old.Meta != nil {
+		meta.LastChange = &argonv1.Change{By: p.spec.GetStartedBy(), Time: timestamppb.New(p.Now()), FromRevision: meta.GetRevision()}
+	}
+	return meta, p.copyLabels(meta, saved)
+}
+
+func (p *plan) machine(st *catalog.State) (err error) {
+	saved := p.definition.GetMachine()
+	m := cmp.Or(proto.CloneOf(p.old.Machine), &argonv1.Machine{Kind: record.KindVM, Assignment: &argonv1.Assignment{}, Status: &argonv1.MachineStatus{}})
+	if m.Meta, err = p.meta(saved.GetMeta()); err != nil {
+		return err
+	}
+	m.Spec, m.Restricted, m.Assignment.ActiveHardware = proto.CloneOf(saved.GetSpec()), m.GetRestricted() || saved.GetRestricted(), nil
+	m.Spec.VolumeIds = nil
+	for _, id := range saved.GetSpec().GetVolumeIds() {
+		if restored, ok := p.volumeIDs[id]; ok {
+			m.Spec.VolumeIds = append(m.Spec.VolumeIds, restored)
+		}
+	}
+	p.adaptSpec(st, m.GetSpec())
+	p.dropMissing(st, m.GetSpec())
+	// With a new identity, cloud-init runs again and configures the new MAC addresses.
+	if m.OriginalId = ""; p.chooseAddresses(st, m.GetMeta(), m.GetSpec().GetNetworks()) {
+		m.OriginalId = record.OriginalID(saved)
+	}
+	m.Run = &argonv1.MachineRun{Desired: desiredStopped, GenerationId: catalog.NewGeneration()}
+	m.Status.State, m.Status.Since = argonv1.MachineState_MACHINE_STATE_STOPPED, timestamppb.New(p.Now())
+	if (record.ToRun(saved) || p.options.GetLive() && p.spec.GetType() == record.JobRestore) && !p.options.GetStopped() && !m.GetSpec().GetTemplate() {
+		m.Run.Desired, m.Status.State = desiredRunning, argonv1.MachineState_MACHINE_STATE_PENDING
+	}
+	if p.definition.GetCheckpoint() == nil {
+		return machineops.PlanRestore(st, p.txn, p.old.Machine, m)
+	}
+	return p.machineWithMemory(st, m)
+}
+
+// machineWithMemory restores a machine as if it had been suspended.
+func (p *plan) machineWithMemory(st *catalog.State, m *argonv1.Machine) error {
+	saved := p.definition.GetCheckpoint()
+	m.Run.Resume = &argonv1.Resume{CheckpointId: p.checkpointID, BootOnFailure: true}
+	if m.Run.GenerationId = record.NextGeneration(saved.GetMachine(), m.GetRun().GetGenerationId()); !record.ToRun(m) {
+		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_SUSPENDED, argonv1.MachineState_MACHINE_STATE_SUSPENDED
+	}
+	if err := machineops.PlanRestore(st, p.txn, p.old.Machine, m); err != nil {
+		return err
+	}
+	if m.GetOriginalId() == "" {
+		p.notef("the guest uses its former MAC and IP addresses, which are blocked, until it reboots")
+	}
+	c := &argonv1.Checkpoint{
+		Meta:  &argonv1.Meta{Id: p.checkpointID, Name: "restored-" + strings.ToLower(p.checkpointID), Project: p.to.GetProject()},
+		State: argonv1.CheckpointState_CHECKPOINT_STATE_READY, Purpose: argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND,
+		MachineId: p.workloadID, MemoryVolumeId: p.volumeIDs[saved.GetMemoryVolumeId()], OriginalId: record.OriginalID(saved), Machine: proto.CloneOf(m),
+		Platform: saved.GetPlatform(), Taken: saved.GetTaken(), MemoryBytes: saved.GetMemoryBytes(), StoredBytes: saved.GetStoredBytes(),
+	}
+	c.Machine.Status, c.Machine.Run.Resume = nil, nil
+	c.Machine.Assignment.ActiveHardware = record.HardwareAt(m, &argonv1.Checkpoint{Machine: saved.GetMachine()})
+	p.txn.Create(c)
+	return nil
+}
+
+func (p *plan) app(st *catalog.State) (err error) {
+	saved := p.definition.GetApp()
+	g := &argonv1.App{Spec: proto.CloneOf(saved.GetSpec()), Desired: desiredStopped}
+	if g.Meta, err = p.meta(saved.GetMeta()); err != nil {
+		return err
+	}
+	switch job := saved.GetSpec().GetJob(); {
+	case saved.GetDesired() != desiredRunning || p.options.GetStopped():
+	case job != nil && job.GetSchedule() == "" && !p.isAwaited():
+		p.notef("the job is stopped, so that it does not run a second time")
+	default:
+		g.Desired = desiredRunning
+	}
+	for _, mount := range g.GetSpec().GetVolumes() {
+		mount.Name = p.volumeName(mount.GetName())
+		if v := catalog.Named(&st.Volumes, apps.VolumeName(mount, 1)); v != nil {
+			matchVolume(mount, v)
+		}
+	}
+	p.adaptSpec(st, g.GetSpec().GetTemplate())
+	p.instanceAddresses(st, g)
+	return appops.PlanRestore(st, p.txn, p.old.App, g, p.Now())
+}
+
+// matchVolume updates the storage settings that an app's spec states to those of the restored volume.
+func matchVolume(mount *argonv1.AppVolume, v *argonv1.Volume) {
+	if mount.Local = driver.Of(v).Local; mount.GetReplicas() != 0 {
+		mount.Replicas = driver.ReplicasOf(v)
+	}
+	if s := mount.GetStorage(); s != nil {
+		if s.Class, s.ServerLabels = v.GetStorage().GetClass(), v.GetStorage().GetServerLabels(); s.GetStore() != "" {
+			s.Store = driver.StoreName(v)
+		}
+	}
+}
+
+// isAwaited reports whether another app of the recovery depends on this one.
+func (p *plan) isAwaited() bool {
+	return slices.ContainsFunc(p.entries, func(other *restorer) bool {
+		return other.to.GetProject() == p.to.GetProject() &&
+			slices.ContainsFunc(other.definition.GetApp().GetSpec().GetDependsOn(), func(d *argonv1.AppDependency) bool { return d.GetApp() == p.to.GetName() })
+	})
+}
+
+// instanceAddresses chooses the addresses in an app's template. A share asks for its former addresses,
+// because its clients may have mounted it by address.
+func (p *plan) instanceAddresses(st *catalog.State, g *argonv1.App) {
+	nics, had := g.GetSpec().GetTemplate().GetNetworks(), p.definition.GetMachine().GetSpec().GetNetworks()
+	switch keep := p.options.GetKeepAddresses(); {
+	case p.old.App != nil: // The instances keep their addresses.
+	case keep && g.GetSpec().GetInstances() != 1:
+		p.notef("the instances get new addresses, because only an app with one instance can request its own")
+	case (keep || record.IsShare(g)) && len(had) == len(nics):
+		for i, nic := range nics {
+			nic.Mac, nic.Addresses = had[i].GetMac(), slices.Clone(had[i].GetAddresses())
+		}
+	}
+	p.chooseAddresses(st, cmp.Or(catalog.Named(&st.Machines, apps.Name(g, 1)).GetMeta(), g.GetMeta()), nics)
+}
+
+// adaptSpec translates the references in a spec, and drops the ports that cannot be published.
+func (p *plan) adaptSpec(st *catalog.State, s *argonv1.MachineSpec) {
+	apply.Rename(s, func(ref apply.Reference) string {
+		return cmp.Or(p.names[ops.Resource{Kind: ref.Kind, Name: ref.Name}], ref.Name)
+	})
+	if p.isDrill() {
+		isolate(s)
+	}
+	for _, nic := range s.GetNetworks() {
+		nic.NetworkId = networkops.NetworkID(st, cmp.Or(p.options.GetNetwork(), nic.GetNetworkId()))
+		if p.to.GetName() != p.backup.GetSubject().GetName() && !p.options.GetKeepAddresses() { // A copy must not attract the original's traffic.
+			nic.Aliases, nic.AllowedIps, nic.AllowedMacs = nil, nil, nil
+		}
+	}
+	s.Ports = slices.DeleteFunc(s.Ports, func(port *argonv1.PublishedPort) bool {
+		err := machineops.CheckPortsFree(st, p.to.GetName(), []*argonv1.PublishedPort{port})
+		if err != nil {
+			p.notef("port %s is not published, because it is in use or its address does not exist", record.FormatPort(port.GetClusterPort(), port.GetUdp()))
+		}
+		return err != nil
+	})
+}
+
+// dropMissing removes the shares and devices that this cluster lacks from a machine's spec.
+func (p *plan) dropMissing(st *catalog.State, s *argonv1.MachineSpec) {
+	missing := func(exists bool, kind, name string) bool {
+		if !exists {
+			p.notef("the machine has no access to %s %s, which does not exist here", kind, name)
+		}
+		return !exists
+	}
+	s.Shares = slices.DeleteFunc(s.Shares, func(use *argonv1.ShareMount) bool {
+		network := shares.NetworkID(shares.Named(st, use.GetName()).GetSpec().GetTemplate())
+		reachable := slices.ContainsFunc(s.GetNetworks(), func(nic *argonv1.NetworkInterface) bool { return nic.GetNetworkId() == network })
+		return missing(network != "" && reachable, "share", use.GetName())
+	})
+	s.DevicePools = slices.DeleteFunc(s.DevicePools, func(name string) bool { return missing(placement.DevicePool(st, name) != nil, "device pool", name) })
+}
+
+// chooseAddresses clears the addresses that the NICs cannot or should not keep, and reports whether they
+// keep their MAC addresses.
+func (p *plan) chooseAddresses(st *catalog.State, owner *argonv1.Meta, nics []*argonv1.NetworkInterface) (keepsMACs bool) {
+	required := p.options.GetKeepAddresses()
+	if keepsMACs = required || !p.isCopy() && networkops.CheckMACsFree(st, owner.GetName(), nics) == nil; !keepsMACs && !p.isCopy() {
+		p.notef("a MAC address is in use, so the NICs get new addresses")
+	}
+	for _, nic := range nics {
+		if !keepsMACs {
+			nic.Mac, nic.Addresses = "", nil
+		}
+		nic.Addresses = slices.DeleteFunc(nic.Addresses, func(address string) bool {
+			probe := &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: nic.GetNetworkId(), Addresses: []string{address}}}}
+			err := networkops.JoinNetworks(st, &argonv1.Machine{Meta: owner, Spec: probe})
+			// Every cluster generates its own IPv6 prefixes, so such an address is never required.
+			generated := reasonOf(err) == ops.ReasonInvalid && strings.HasPrefix(address, "fd")
+			drop := err != nil && (!required || generated)
+			if drop {
+				p.notef("address %s is in use or outside the network, and is replaced", address)
+			}
+			return drop
+		})
+	}
+	return keepsMACs
+}

@@ -1,0 +1,241 @@
+package backups
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/volume/driver"
+)
+
+// Never is the schedule that disables a target's verification or pruning.
+const Never = "never"
+
+const (
+	// keptJobs is the number of finished jobs that are kept besides those that report a current status.
+	keptJobs = 200
+	// tenantJobs is the number of manual backups that one project may run on a target at once. They have
+	// their own slots, so that a tenant cannot delay a policy.
+	tenantJobs = 2
+)
+
+// NewJob gives a job its identity, and queues it.
+func NewJob(j *argonv1.BackupJob, startedBy string, now time.Time) *argonv1.BackupJob {
+	id := catalog.NewID()
+	j.Meta = &argonv1.Meta{Id: id, Name: strings.ToLower(id), Created: timestamppb.New(now)}
+	j.State, j.StartedBy = record.JobQueued, startedBy
+	return j
+}
+
+// Next returns the first time after last at which a schedule fires, or the zero time if it never does.
+func Next(schedule, zone string, last time.Time) time.Time {
+	parsed, err := apps.ParseSchedule(schedule, zone)
+	if err != nil {
+		return time.Time{}
+	}
+	return parsed.Next(last)
+}
+
+// Due reports whether a schedule has fired since last. It is also due if last is well in the future,
+// because a clock that was once ahead must not suspend backups.
+func Due(schedule, zone string, last, now time.Time) bool {
+	next := Next(schedule, zone, last)
+	return !next.IsZero() && (!next.After(now) || last.Sub(now) > time.Hour)
+}
+
+// MayWrite reports whether backups can be stored in a target.
+func MayWrite(t *argonv1.BackupTarget) bool { return t.GetSpec().GetAsOf() == "" }
+
+// MayDelete reports whether backups can be removed from a target.
+func MayDelete(t *argonv1.BackupTarget) bool { return MayWrite(t) && !t.GetSpec().GetAppendOnly() }
+
+// Purpose identifies the jobs that repeat the same work.
+type Purpose struct {
+	Type                    argonv1.BackupJobType
+	Target, Policy, Subject string
+}
+
+// PurposeOf returns a job's purpose.
+func PurposeOf(j *argonv1.BackupJob) Purpose {
+	return Purpose{j.GetType(), j.GetTarget(), j.GetPolicy(), record.FormatSubject(j.GetSubject())}
+}
+
+// Status summarizes the jobs of one purpose. Each field may be nil.
+type Status struct {
+	// Active is queued or running. Last is the most recent job that has succeeded or failed.
+	Active, Last, LastSuccess *argonv1.BackupJob
+}
+
+// Jobs returns all jobs in the order of their creation.
+func Jobs(st *catalog.State) []*argonv1.BackupJob {
+	return slices.SortedStableFunc(st.BackupJobs.Values(), func(a, b *argonv1.BackupJob) int {
+		return cmp.Compare(a.GetMeta().GetCreatedRevision(), b.GetMeta().GetCreatedRevision())
+	})
+}
+
+// Statuses returns the status of each purpose that has a job.
+func Statuses(st *catalog.State) map[Purpose]Status {
+	all := map[Purpose]Status{}
+	for _, j := range Jobs(st) {
+		s := all[PurposeOf(j)]
+		switch {
+		case j.GetDryRun():
+		case record.JobActive(j):
+			s.Active = j
+		case j.GetState() == record.JobSucceeded:
+			s.Last, s.LastSuccess = j, j
+		case j.GetState() == record.JobFailed:
+			s.Last = j
+		}
+		all[PurposeOf(j)] = s
+	}
+	return all
+}
+
+// PolicyJobs returns a job for each subject that a policy covers. The jobs have no identity yet.
+func PolicyJobs(st *catalog.State, p *argonv1.BackupPolicy) (jobs []*argonv1.BackupJob) {
+	for _, s := range Covered(st, p) {
+		jobs = append(jobs, &argonv1.BackupJob{
+			Type: record.JobBackup, Target: p.GetSpec().GetTarget(), Policy: p.GetMeta().GetName(), Subject: s,
+			Memory: p.GetSpec().GetMemory() && s.GetKind() == catalog.KindMachine, BytesPerSecond: p.GetSpec().GetBytesPerSecond(),
+		})
+	}
+	return jobs
+}
+
+// scheduledPurposes returns the purposes of all jobs that policies and targets start.
+func scheduledPurposes(st *catalog.State) (list []Purpose) {
+	for p := range st.BackupPolicies.Values() {
+		for _, j := range PolicyJobs(st, p) {
+			list = append(list, PurposeOf(j))
+		}
+	}
+	for t := range st.BackupTargets.Values() {
+		name := t.GetMeta().GetName()
+		list = append(list, Purpose{Type: record.JobVerify, Target: name}, Purpose{Type: record.JobPrune, Target: name})
+	}
+	return list
+}
+
+// OldJobs returns the finished jobs whose records are no longer needed.
+func OldJobs(st *catalog.State) []*argonv1.BackupJob {
+	if st.BackupJobs.Len() <= keptJobs {
+		return nil
+	}
+	statuses, needed := Statuses(st), map[*argonv1.BackupJob]bool{}
+	for _, purpose := range scheduledPurposes(st) {
+		needed[statuses[purpose].Last], needed[statuses[purpose].LastSuccess] = true, true
+	}
+	old := slices.DeleteFunc(Jobs(st), func(j *argonv1.BackupJob) bool { return needed[j] || record.JobActive(j) })
+	slices.SortStableFunc(old, func(a, b *argonv1.BackupJob) int {
+		return cmp.Compare(a.GetMeta().GetRevision(), b.GetMeta().GetRevision())
+	})
+	return old[:max(0, len(old)-keptJobs)]
+}
+
+// slot is a resource of which only limit jobs may hold a unit.
+type slot struct {
+	name  string
+	limit int
+}
+
+func slotsOf(st *catalog.State, j *argonv1.BackupJob) []slot {
+	// The backups of one subject must not overlap, because their hooks would.
+	subject, pool := slot{"subject " + record.FormatSubject(j.GetSubject()), 1}, fmt.Sprint(j.GetType(), " ", j.GetTarget())
+	switch {
+	case j.GetCancelRequested(), j.GetDryRun():
+		return nil
+	case j.GetType() == record.JobVerify, j.GetType() == record.JobPrune:
+		return []slot{{pool, 1}}
+	case j.GetType() != record.JobBackup: // A restore never waits.
+		return nil
+	case j.GetRestricted():
+		return []slot{subject, {pool + " " + j.GetSubject().GetProject(), tenantJobs}}
+	}
+	return []slot{subject, {pool, max(1, int(catalog.Named(&st.BackupTargets, j.GetTarget()).GetSpec().GetMaxJobs()))}}
+}
+
+// Assign returns updated records for the queued jobs that can start, and for the running jobs that need
+// another server.
+func Assign(st *catalog.State, now time.Time) (assigned []*argonv1.BackupJob) {
+	taken, load := map[slot]int{}, map[string]int{}
+	jobs := Jobs(st)
+	for _, state := range []argonv1.BackupJobState{record.JobRunning, record.JobQueued} {
+		for _, j := range jobs {
+			if j.GetState() != state {
+				continue
+			}
+			slots := slotsOf(st, j)
+			if state == record.JobQueued && slices.ContainsFunc(slots, func(s slot) bool { return taken[s] >= s.limit }) {
+				continue
+			}
+			for _, s := range slots {
+				taken[s]++
+			}
+			if !mayRunJobs(st, st.Servers.Get(j.GetServerId())) {
+				j = proto.CloneOf(j)
+				j.State, j.Attempt, j.Started = record.JobRunning, j.GetAttempt()+1, cmp.Or(j.GetStarted(), timestamppb.New(now))
+				if j.ServerId = bestServer(st, j, load); j.GetServerId() != "" {
+					assigned = append(assigned, j)
+				}
+			}
+			load[j.GetServerId()]++
+		}
+	}
+	return assigned
+}
+
+// mayRunJobs reports whether a server is alive and may hold a repository's key (invariant A3).
+func mayRunJobs(st *catalog.State, s *argonv1.Server) bool {
+	return s != nil && !record.Confined(s) && placement.Alive(st, s.GetMeta().GetId())
+}
+
+// bestServer prefers a server that can read the job's data from its own secondary replicas.
+func bestServer(st *catalog.State, j *argonv1.BackupJob, load map[string]int) (id string) {
+	var volumes []*argonv1.Volume
+	if w, err := Find(st, j.GetSubject()); err == nil && j.GetType() == record.JobBackup {
+		volumes = w.Data()
+	}
+	var best []int64
+	for s := range st.Servers.Values() {
+		if !mayRunJobs(st, s) {
+			continue
+		}
+		if score := append(suitability(s, volumes), -int64(load[s.GetMeta().GetId()])); slices.Compare(score, best) > 0 {
+			id, best = s.GetMeta().GetId(), score
+		}
+	}
+	return id
+}
+
+// suitability rates a server for reading volumes. The most important criterion comes first.
+func suitability(s *argonv1.Server, volumes []*argonv1.Volume) []int64 {
+	var capable, available, secondary int64
+	if !s.GetWitness() {
+		available += 2
+	}
+	if s.GetDrain() == nil {
+		available++
+	}
+	id := s.GetMeta().GetId()
+	for _, v := range volumes {
+		if record.External(v) && driver.HasClient(s) {
+			capable++
+		}
+		local := slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == id && record.InSync(r) })
+		if local && (v.GetAttachment().GetServerId() != id || len(v.GetReplicas()) == 1) {
+			secondary += int64(v.GetSizeBytes())
+		}
+	}
+	return []int64{capable, available, secondary}
+}

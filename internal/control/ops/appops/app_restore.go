@@ -1,0 +1,39 @@
+package appops
+
+import (
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/machineops"
+)
+
+// PlanRestore validates an app or a share from a backup, and adds it to a transaction. old is the
+// stopped app that g replaces, or nil. The state must already have g's volumes.
+func PlanRestore(st *catalog.State, txn *catalog.Txn, old, g *argonv1.App, now time.Time) error {
+	if old == nil {
+		g.Revision = 1
+		if err := planApp(st, g); err != nil {
+			return err
+		}
+		txn.Create(g)
+	} else {
+		restored := g
+		g = proto.CloneOf(old)
+		g.Meta, g.Desired = restored.GetMeta(), restored.GetDesired()
+		if err := applySpec(st, g, restored.GetSpec(), timestamppb.New(now)); err != nil {
+			return err
+		}
+		txn.Put(g)
+	}
+	txn.Touch(proto.CloneOf(ops.OldestServer(st)))
+	holdGroupOwner(st, g, txn)
+	guardImage(st, g, txn)
+	machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
+	machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
+	return nil
+}

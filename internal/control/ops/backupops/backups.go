@@ -1,0 +1,345 @@
+package backupops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backup/repo"
+	"github.com/argon-cluster/argon/internal/backup/retention"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+const (
+	kindBackup      = "backup"
+	maxCommentBytes = 500
+)
+
+// Backups implements the operations on backups. The catalog has no record of a backup (invariant B1),
+// so they read the repositories.
+type Backups struct{ Parts *ops.Parts }
+
+// stored is a backup with its target.
+type stored struct {
+	*argonv1.Backup
+	target *argonv1.BackupTarget
+}
+
+func backupView(st *catalog.State, b stored) *argonv1.BackupView {
+	return &argonv1.BackupView{
+		Backup: b.Backup, Target: b.target.GetMeta().GetName(),
+		Damaged: slices.Contains(b.target.GetDamagedBackupIds(), b.GetId()), Foreign: b.GetClusterId() != st.Cluster.GetId(),
+	}
+}
+
+// mayAccess reports whether a backup is within the caller's reach (invariant A2). A project of the same
+// name in another cluster, or one that was removed, may have belonged to another tenant.
+func mayAccess(ctx context.Context, st *catalog.State, b *argonv1.Backup) bool {
+	return ops.IsClusterAdmin(ctx, st) || !b.GetAdminOnly() && b.GetClusterId() == st.Cluster.GetId() &&
+		b.GetSubject().GetProject() == st.Project() && b.GetProjectId() == st.ProjectByKey(st.Project()).GetMeta().GetId()
+}
+
+// listing holds the backups that the caller may access in one target.
+type listing struct {
+	target     *argonv1.BackupTarget
+	backups    []*argonv1.Backup
+	unreadable []string
+	err        error
+}
+
+// list reads the named target, or all usable targets concurrently. If enough is not nil and returns
+// true for one listing, the others are canceled.
+func (s Backups) list(ctx context.Context, st *catalog.State, name string, enough func(listing) bool) ([]listing, error) {
+	targets, err := usableTargets(ctx, st, name)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	listings := make([]listing, len(targets))
+	var wg sync.WaitGroup
+	for i, t := range targets {
+		wg.Go(func() {
+			l := listing{target: t}
+			l.err = withRepository(ctx, s.Parts, t, func(ctx context.Context, r *repo.Repository) (err error) {
+				l.backups, l.unreadable, err = r.List(ctx)
+				return err
+			})
+			l.backups = slices.DeleteFunc(l.backups, func(b *argonv1.Backup) bool { return !mayAccess(ctx, st, b) })
+			if !ops.IsClusterAdmin(ctx, st) {
+				l.unreadable = nil
+			}
+			if listings[i] = l; enough != nil && enough(l) {
+				cancel()
+			}
+		})
+	}
+	wg.Wait()
+	return listings, err
+}
+
+// backupRequest is a request that refers to a backup.
+type backupRequest interface {
+	GetName() string
+	GetTarget() string
+}
+
+var errUnreadable = errors.New("its manifest is damaged")
+
+// lookUp returns the backup to which a request refers. If the error is errUnreadable, the result has
+// only the target.
+func (s Backups) lookUp(ctx context.Context, req backupRequest) (*catalog.State, stored, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, stored{}, err
+	}
+	search := s.latest
+	if !strings.Contains(req.GetName(), "/") && req.GetName() != catalog.KindCluster {
+		search = s.byID
+	}
+	b, err := search(ctx, st, req)
+	if err == nil && b.Backup == nil {
+		err = ops.NotFound(kindBackup, req.GetName())
+	}
+	return st, b, err
+}
+
+func (s Backups) byID(ctx context.Context, st *catalog.State, req backupRequest) (stored, error) {
+	matches := func(b *argonv1.Backup) bool { return b.GetId() == req.GetName() }
+	listings, err := s.list(ctx, st, req.GetTarget(), func(l listing) bool { return slices.ContainsFunc(l.backups, matches) })
+	var damaged stored
+	for _, l := range listings {
+		if i := slices.IndexFunc(l.backups, matches); i >= 0 {
+			return stored{l.backups[i], l.target}, nil
+		}
+		if err = cmp.Or(err, l.err); slices.Contains(l.unreadable, req.GetName()) {
+			damaged.target, err = l.target, ops.Errorf(ops.ReasonDamaged, "backup %s cannot be used: %w", req.GetName(), errUnreadable)
+		}
+	}
+	return damaged, err
+}
+
+// latest prefers this cluster's backups, because another cluster may use the same name for an
+// unrelated workload.
+func (s Backups) latest(ctx context.Context, st *catalog.State, req backupRequest) (found stored, err error) {
+	subject, err := backups.ParseSubject(req.GetName(), st.Project())
+	if err != nil {
+		return found, err
+	}
+	listings, err := s.list(ctx, st, req.GetTarget(), nil)
+	byCluster := map[string]stored{}
+	for _, l := range listings {
+		err = cmp.Or(err, l.err) // An unreachable target may have a later backup.
+		own := slices.DeleteFunc(l.backups, func(b *argonv1.Backup) bool { return !proto.Equal(b.GetSubject(), subject) })
+		for _, id := range distinct(own, (*argonv1.Backup).GetClusterId) {
+			b := retention.Latest(own, func(b *argonv1.Backup) bool { return b.GetClusterId() == id })
+			if found = byCluster[id]; found.Backup == nil || b.GetTime().AsTime().After(found.GetTime().AsTime()) {
+				found = stored{b, l.target}
+			}
+			byCluster[id] = found
+		}
+	}
+	if own, ok := byCluster[st.Cluster.GetId()]; ok || err != nil {
+		return own, err
+	}
+	if len(byCluster) > 1 {
+		return stored{}, ops.Invalidf("several clusters have backups of %s: specify a backup's ID", req.GetName())
+	}
+	return found, nil
+}
+
+// distinct returns the sorted values of a field.
+func distinct(list []*argonv1.Backup, field func(*argonv1.Backup) string) (values []string) {
+	for _, b := range list {
+		values = append(values, field(b))
+	}
+	slices.Sort(values)
+	return slices.Compact(values)
+}
+
+// ListBackups lists backups. It fails only if no target can be read.
+func (s Backups) ListBackups(ctx context.Context, req *argonv1.ListBackupsRequest) (*argonv1.ListBackupsResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	wanted, err := backupFilter(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	listings, err := s.list(ctx, st, req.GetTarget(), nil)
+	if len(listings) > 0 && !slices.ContainsFunc(listings, func(l listing) bool { return l.err == nil }) {
+		err = listings[0].err
+	}
+	if err != nil {
+		return nil, err
+	}
+	res := &argonv1.ListBackupsResponse{}
+	var all []stored
+	for _, l := range listings {
+		if l.err != nil {
+			res.Warnings = append(res.Warnings, l.err.Error())
+		}
+		if len(l.unreadable) > 0 {
+			res.Warnings = append(res.Warnings, fmt.Sprintf("target %s has a damaged manifest for %s", l.target.GetMeta().GetName(), describe.Names(kindBackup, l.unreadable)))
+		}
+		for _, b := range l.backups {
+			all = append(all, stored{b, l.target})
+		}
+	}
+	all, res.NextPageToken, err = ops.Page(req, ops.FromSlice(all, func(b stored) string {
+		return fmt.Sprintf("%020d/%s/%s", b.GetTime().AsTime().UnixMilli(), b.GetId(), b.target.GetMeta().GetName())
+	}), wanted)
+	res.Backups = ops.MapViews(st, all, backupView)
+	return res, err
+}
+
+func backupFilter(ctx context.Context, req *argonv1.ListBackupsRequest) (_ func(stored) bool, err error) {
+	project, named := ops.RequestedProject(ctx)
+	var subject *argonv1.BackupSubject
+	if req.GetSubject() != "" {
+		subject, err = backups.ParseSubject(req.GetSubject(), project)
+	}
+	return func(b stored) bool {
+		inScope := subject == nil && (!named || b.GetSubject().GetProject() == project) || proto.Equal(b.GetSubject(), subject)
+		return inScope && (req.GetPolicy() == "" || b.GetPolicy() == req.GetPolicy())
+	}, err
+}
+
+// GetBackup returns a backup's manifest.
+func (s Backups) GetBackup(ctx context.Context, req *argonv1.GetBackupRequest) (*argonv1.GetBackupResponse, error) {
+	st, b, err := s.lookUp(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.GetBackupResponse{Backup: backupView(st, b)}, nil
+}
+
+// RemoveBackup deletes a backup's manifest, even a damaged one.
+func (s Backups) RemoveBackup(ctx context.Context, req *argonv1.RemoveBackupRequest) (*argonv1.RemoveBackupResponse, error) {
+	id := req.GetName()
+	st, b, err := s.lookUp(ctx, req)
+	switch until := b.GetLockedUntil().AsTime(); {
+	case err != nil && !errors.Is(err, errUnreadable):
+		return nil, err
+	case !repo.ValidID(id):
+		return nil, ops.Invalidf("specify the backup to remove by its ID")
+	case b.GetPolicy() != "" && !ops.IsClusterAdmin(ctx, st):
+		return nil, ops.Errorf(ops.ReasonNotAllowed, "backup %s belongs to a policy, so only a cluster admin may remove it", id)
+	case !backups.MayDelete(b.target):
+		return nil, checkDeletable(b.target)
+	case until.After(s.Parts.Now()):
+		return nil, ops.Errorf(ops.ReasonUnsuitable, "backup %s is protected by Object Lock until %s", id, until.Format(time.RFC3339))
+	case backups.InUse(s.Parts.View.State(), id):
+		return nil, ops.Errorf(ops.ReasonInUse, "backup %s is being restored: wait until the restore finishes", id)
+	}
+	if err := withRepository(ctx, s.Parts, b.target, func(ctx context.Context, r *repo.Repository) error { return r.Remove(ctx, id) }); err != nil {
+		return nil, err
+	}
+	return &argonv1.RemoveBackupResponse{}, UpdateTarget(ctx, s.Parts, b.target, func(t *argonv1.BackupTarget) { ForgetDamage(t, id) })
+}
+
+// ForgetDamage removes backups from a target's list of damaged ones.
+func ForgetDamage(t *argonv1.BackupTarget, ids ...string) {
+	t.DamagedBackupIds = slices.DeleteFunc(t.DamagedBackupIds, func(id string) bool { return slices.Contains(ids, id) })
+}
+
+// UpdateTarget changes the status of a target, if it still exists.
+func UpdateTarget(ctx context.Context, p *ops.Parts, t *argonv1.BackupTarget, change func(*argonv1.BackupTarget)) error {
+	return p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		if old := st.BackupTargets.Get(t.GetMeta().GetId()); old != nil {
+			next := proto.CloneOf(old)
+			if change(next); !proto.Equal(old, next) {
+				txn.Put(next)
+			}
+		}
+		return nil
+	})
+}
+
+// CreateBackup starts a backup job.
+func (s Backups) CreateBackup(ctx context.Context, req *argonv1.CreateBackupRequest) (*argonv1.CreateBackupResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	subject, err := backups.ParseSubject(req.GetName(), st.Project())
+	if err != nil {
+		return nil, err
+	}
+	t, err := oneTarget(ctx, st, req.GetTarget())
+	if err := cmp.Or(err, checkBackup(st, t, subject, req, ops.IsClusterAdmin(ctx, st))); err != nil {
+		return nil, err
+	}
+	j, err := submit(ctx, s.Parts, t, &argonv1.BackupJob{
+		Type: record.JobBackup, Subject: subject, Memory: req.GetMemory(), BytesPerSecond: req.GetBytesPerSecond(), Comment: req.GetComment(),
+	})
+	return &argonv1.CreateBackupResponse{Job: j}, err
+}
+
+func checkBackup(st *catalog.State, t *argonv1.BackupTarget, subject *argonv1.BackupSubject, req *argonv1.CreateBackupRequest, admin bool) error {
+	w, err := backups.Find(st, subject)
+	switch limit := t.GetSpec().GetBytesPerSecond(); {
+	case !admin && subject.GetName() != "" && subject.GetProject() != st.Project():
+		return ops.Errorf(ops.ReasonNotAllowed, "the subject must be in project %s", record.ProjectName(st.Project()))
+	case err != nil:
+		return err
+	case !admin && w.AdminOnly(st):
+		return ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may back up %s", req.GetName())
+	case !admin && limit != 0 && req.GetBytesPerSecond() > limit:
+		return ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may exceed the target's bandwidth limit of %s/s", humanize.IBytes(limit))
+	case req.GetMemory() && !record.Running(w.Machine):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is not a running machine, so it has no memory to back up", req.GetName())
+	case req.GetMemory() && len(w.Data()) < len(w.Volumes):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s has an excluded disk, so its memory could not be restored", req.GetName())
+	case len(req.GetComment()) > maxCommentBytes:
+		return ops.Invalidf("the comment is too long (limit %d bytes)", maxCommentBytes)
+	}
+	return cmp.Or(w.Check(), checkWritable(t), checkBandwidth(req.GetBytesPerSecond()))
+}
+
+func entryOf(b *argonv1.Backup) *argonv1.BackupJobEntry {
+	return &argonv1.BackupJobEntry{BackupId: b.GetId(), Subject: b.GetSubject(), Time: b.GetTime()}
+}
+
+// VerifyBackups starts a verification job.
+func (s Backups) VerifyBackups(ctx context.Context, req *argonv1.VerifyBackupsRequest) (*argonv1.VerifyBackupsResponse, error) {
+	j := &argonv1.BackupJob{Type: record.JobVerify}
+	var b stored
+	st, err := s.Parts.CurrentState(ctx)
+	if err == nil && req.GetName() == "" {
+		b.target, err = oneTarget(ctx, st, req.GetTarget())
+	} else if err == nil {
+		_, b, err = s.lookUp(ctx, req)
+		j.Entries = append(j.Entries, entryOf(b.Backup))
+	}
+	if err != nil {
+		return nil, err
+	}
+	j, err = submit(ctx, s.Parts, b.target, j)
+	return &argonv1.VerifyBackupsResponse{Job: j}, err
+}
+
+// PruneBackups starts a prune job.
+func (s Backups) PruneBackups(ctx context.Context, req *argonv1.PruneBackupsRequest) (*argonv1.PruneBackupsResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	t, err := oneTarget(ctx, st, req.GetTarget())
+	if err := cmp.Or(err, checkDeletable(t)); err != nil {
+		return nil, err
+	}
+	j, err := submit(ctx, s.Parts, t, &argonv1.BackupJob{Type: record.JobPrune, DryRun: req.GetDryRun()})
+	return &argonv1.PruneBackupsResponse{Job: j}, err
+}

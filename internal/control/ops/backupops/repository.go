@@ -1,0 +1,168 @@
+// Package backupops implements the API operations on backup targets, policies, backups and jobs. Long
+// work becomes a job record, which package backupjob carries out. The repository format belongs in
+// internal/backup.
+package backupops
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backup/backend"
+	"github.com/argon-cluster/argon/internal/backup/repo"
+	"github.com/argon-cluster/argon/internal/backup/target"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/secretops"
+)
+
+// targetTimeout bounds an API call's metadata requests to one target.
+const targetTimeout = time.Minute
+
+// Access holds the secrets of a target.
+type Access struct {
+	Credentials string `json:"credentials"`
+	RecoveryKey string `json:"recoveryKey"`
+}
+
+func secretName(t *argonv1.BackupTarget) string {
+	return "backup-" + strings.ToLower(t.GetMeta().GetId())
+}
+
+// AccessOf decrypts the secrets of a target.
+func AccessOf(ctx context.Context, p *ops.Parts, st *catalog.State, t *argonv1.BackupTarget) (a Access, err error) {
+	value, err := secretops.OpenInternal(ctx, p.Secrets, st, secretName(t))
+	if err == nil {
+		err = json.Unmarshal(value, &a)
+	}
+	if err != nil {
+		return a, fmt.Errorf("read the key of backup target %s: %w", t.GetMeta().GetName(), err)
+	}
+	return a, nil
+}
+
+func (a Access) store(ctx context.Context, p *ops.Parts, st *catalog.State, txn *catalog.Txn, t *argonv1.BackupTarget) error {
+	value, err := json.Marshal(a)
+	if err != nil {
+		return err
+	}
+	return secretops.PutInternal(ctx, p.Secrets, st, txn, secretName(t), value, p.Now())
+}
+
+// open connects to a repository. If the location has none and mayCreate is set, it creates one.
+func (a Access) open(ctx context.Context, spec *argonv1.BackupTargetSpec, mayCreate bool) (r *repo.Repository, created bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, targetTimeout)
+	defer cancel()
+	key, err := repo.ParseKey(a.RecoveryKey)
+	if err != nil {
+		return nil, false, err
+	}
+	b, err := target.Open(ctx, spec, a.Credentials)
+	if err != nil {
+		return nil, false, err
+	}
+	r, err = repo.Open(ctx, b, key)
+	if created = mayCreate && errors.Is(err, repo.ErrNoRepository); created {
+		r, err = repo.Create(ctx, b, key)
+	}
+	if err != nil {
+		return nil, false, errors.Join(err, b.Close())
+	}
+	return r, created, nil
+}
+
+// Open returns the repository of a target. The server must hold the whole catalog. Unless there is an
+// error, the caller must call release.
+func Open(ctx context.Context, p *ops.Parts, t *argonv1.BackupTarget) (r *repo.Repository, release func(), err error) {
+	version := fmt.Sprint(t.GetMeta().GetId(), "@", t.GetMeta().GetLastChange().GetFromRevision())
+	return p.Repositories.Acquire(version, func() (*repo.Repository, error) {
+		a, err := AccessOf(ctx, p, p.View.State(), t)
+		if err != nil {
+			return nil, err
+		}
+		r, _, err := a.open(ctx, t.GetSpec(), false)
+		return r, TargetError(p, t, err)
+	})
+}
+
+// TargetError converts an error from a repository to an API error. err may be nil.
+func TargetError(p *ops.Parts, t *argonv1.BackupTarget, err error) error {
+	name := t.GetMeta().GetName()
+	switch _, coded := errors.AsType[*ops.Error](err); {
+	case err == nil, coded, errors.Is(err, context.Canceled):
+		return err
+	case errors.Is(err, repo.ErrDamaged):
+		return ops.Errorf(ops.ReasonDamaged, "backup target %s: %w", name, err)
+	case errors.Is(err, backend.ErrFull):
+		return ops.Errorf(ops.ReasonNoCapacity, "backup target %s: %w: add space, or remove backups and prune", name, err)
+	case errors.Is(err, repo.ErrNoRepository) && target.IsDirectory(t.GetSpec()):
+		return ops.Errorf(ops.ReasonUnsuitable, "backup target %s: %w: check that the directory is mounted on server %s", name, err, ops.ServerName(p.View.State(), p.ServerID))
+	}
+	return ops.Errorf(ops.ReasonUnsuitable, "backup target %s: %w", name, err)
+}
+
+// withRepository calls use with a target's repository, and bounds its duration.
+func withRepository(ctx context.Context, p *ops.Parts, t *argonv1.BackupTarget, use func(context.Context, *repo.Repository) error) error {
+	ctx, cancel := context.WithTimeout(ctx, targetTimeout)
+	defer cancel()
+	r, release, err := Open(ctx, p, t)
+	if err != nil {
+		return err
+	}
+	defer release()
+	return TargetError(p, t, use(ctx, r))
+}
+
+// mayUse reports whether the caller may use a target in the selected project.
+func mayUse(ctx context.Context, st *catalog.State, t *argonv1.BackupTarget) bool {
+	return ops.IsClusterAdmin(ctx, st) || slices.Contains(t.GetSpec().GetProjects(), record.ProjectName(st.Project()))
+}
+
+// usableTargets returns the named target, or all that the caller may use if name is empty.
+func usableTargets(ctx context.Context, st *catalog.State, name string) (list []*argonv1.BackupTarget, err error) {
+	for _, t := range ops.SortedRecords(&st.BackupTargets) {
+		if mayUse(ctx, st, t) && (name == "" || name == t.GetMeta().GetName()) {
+			list = append(list, t)
+		}
+	}
+	if name != "" && len(list) == 0 {
+		return nil, ops.NotFound(catalog.KindBackupTarget, name)
+	}
+	return list, nil
+}
+
+// oneTarget is like usableTargets, but requires exactly one result.
+func oneTarget(ctx context.Context, st *catalog.State, name string) (*argonv1.BackupTarget, error) {
+	switch list, err := usableTargets(ctx, st, name); {
+	case err != nil:
+		return nil, err
+	case len(list) == 1:
+		return list[0], nil
+	case len(list) > 1:
+		return nil, ops.Errorf(ops.ReasonInvalid, "there are several backup targets: specify one with --target").Suggest(ops.Remedy(ops.ActionList, catalog.KindBackupTarget, ""))
+	case ops.IsClusterAdmin(ctx, st):
+		return nil, ops.Errorf(ops.ReasonNotFound, "the cluster has no backup target").Suggest(ops.Remedy(ops.ActionCreate, catalog.KindBackupTarget, ""))
+	}
+	return nil, ops.Errorf(ops.ReasonNotFound, "no backup target is available to project %s: ask a cluster admin to grant one", record.ProjectName(st.Project()))
+}
+
+func checkWritable(t *argonv1.BackupTarget) error {
+	if !backups.MayWrite(t) {
+		return ops.Errorf(ops.ReasonUnsuitable, "backup target %s is a read-only view as of %s", t.GetMeta().GetName(), t.GetSpec().GetAsOf())
+	}
+	return nil
+}
+
+func checkDeletable(t *argonv1.BackupTarget) error {
+	if t.GetSpec().GetAppendOnly() {
+		return ops.Errorf(ops.ReasonUnsuitable, "backup target %s is append-only: remove and prune backups from another host, with credentials that may delete", t.GetMeta().GetName())
+	}
+	return checkWritable(t)
+}

@@ -1,0 +1,209 @@
+package backupops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backup/repo"
+	"github.com/argon-cluster/argon/internal/backup/retention"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
+	"github.com/argon-cluster/argon/internal/volume/driver"
+)
+
+const (
+	defaultStartTimeout = 5 * time.Minute
+	// maxRecoverySubjects keeps a recovery's job record within the size limit of the catalog.
+	maxRecoverySubjects = 2000
+)
+
+// RestoreBackup starts a restore job.
+func (s Backups) RestoreBackup(ctx context.Context, req *argonv1.RestoreBackupRequest) (*argonv1.RestoreBackupResponse, error) {
+	st, b, err := s.lookUp(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	to := &argonv1.BackupSubject{Kind: b.GetSubject().GetKind(), Name: cmp.Or(req.GetNewName(), b.GetSubject().GetName()), Project: b.GetSubject().GetProject()}
+	if project, named := ops.RequestedProject(ctx); named && to.GetKind() != catalog.KindCluster {
+		to.Project = project
+	}
+	if err := cmp.Or(checkDestination(st.In(to.GetProject()), to, req.GetOptions()), checkStorage(st, req.GetOptions())); err != nil {
+		return nil, err
+	}
+	j, err := submit(ctx, s.Parts, b.target, &argonv1.BackupJob{
+		Type: record.JobRestore, Subject: to, Options: req.GetOptions(), Entries: []*argonv1.BackupJobEntry{entryOf(b.Backup)},
+	})
+	return &argonv1.RestoreBackupResponse{Job: j}, err
+}
+
+// checkDestination rejects options that do not apply to the subject, and a name that is taken.
+func checkDestination(st *catalog.State, to *argonv1.BackupSubject, o *argonv1.RestoreOptions) error {
+	switch kind := to.GetKind(); {
+	case kind == catalog.KindCluster && (to.GetName() != "" || proto.Size(o) > 0):
+		return ops.Invalidf("the cluster's configuration is restored without a name or options: missing objects are created, and existing ones are kept")
+	case kind == catalog.KindCluster:
+		return nil
+	case kind != catalog.KindMachine && (o.GetLive() || o.GetDiscardMemory()):
+		return ops.Invalidf("only a machine can be restored live or without its memory")
+	case kind == catalog.KindVolume && (o.GetKeepAddresses() || o.GetStopped() || o.GetNetwork() != ""):
+		return ops.Invalidf("a volume has no addresses, network or run state to restore")
+	case st.ProjectByKey(to.GetProject()) == nil:
+		return ops.Errorf(ops.ReasonNotFound, "project %.64q does not exist: create it, or restore into another project", to.GetProject())
+	case o.GetNetwork() != "" && tenancy.Network(st, o.GetNetwork()) == nil:
+		return ops.NotFound(catalog.KindNetwork, o.GetNetwork())
+	}
+	_, err := Replaced(st, to, o)
+	return err
+}
+
+// Replaced returns the workload that a restore replaces, which is empty if the name is free. It returns
+// an error if the restore must not use the name.
+func Replaced(st *catalog.State, to *argonv1.BackupSubject, o *argonv1.RestoreOptions) (backups.Workload, error) {
+	is := ops.Resource{Kind: to.GetKind(), Name: to.GetName()}
+	old, _ := backups.Find(st, to)
+	if _, err := backups.ParseSubject(is.Kind+"/"+is.Name, ""); err != nil || strings.Contains(is.Name, "/") {
+		return old, cmp.Or(ops.CheckName(is.Kind, is.Name), err)
+	}
+	const stopped = argonv1.DesiredState_DESIRED_STATE_STOPPED
+	switch {
+	case old.Meta == nil && is.Kind != catalog.KindVolume && (catalog.Named(&st.Machines, is.Name) != nil || catalog.Named(&st.Apps, is.Name) != nil):
+		return old, ops.AlreadyExists("a workload named", is.Name)
+	case old.Meta == nil:
+		return old, nil
+	case !o.GetReplace():
+		return old, ops.Errorf(ops.ReasonExists, "%s already exists: restore it under another name with --as, or in place with --replace", is)
+	case old.Machine != nil && (old.Machine.GetRun().GetDesired() != stopped || !record.AtRest(old.Machine)):
+		return old, ops.Errorf(ops.ReasonRunning, "%s must be stopped before it is replaced", is).Suggest(ops.Remedy(ops.ActionStop, is.Kind, is.Name))
+	case old.App != nil && old.App.GetDesired() != stopped:
+		return old, ops.Errorf(ops.ReasonRunning, "%s must be stopped before it is replaced", is).Suggest(ops.Remedy(ops.ActionStop, catalog.KindApp, is.Name))
+	}
+	return old, ops.CheckUnprotected(is.Kind, old.Meta)
+}
+
+func checkStorage(st *catalog.State, o *argonv1.RestoreOptions) error {
+	if _, name := driver.Engine(o.GetStore()); name != "" && catalog.Named(&st.Stores, name) == nil {
+		return ops.NotFound(catalog.KindStore, name)
+	}
+	if o.GetReplicas() > ops.MaxReplicas {
+		return ops.Invalidf("invalid replica count %d (want 1-%d)", o.GetReplicas(), ops.MaxReplicas)
+	}
+	return nil
+}
+
+// RecoverBackups starts a recovery or a drill.
+func (s Backups) RecoverBackups(ctx context.Context, req *argonv1.RecoverBackupsRequest) (*argonv1.RecoverBackupsResponse, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	t, err := oneTarget(ctx, st, cmp.Or(req.GetTarget(), catalog.Named(&st.BackupPolicies, req.GetPolicy()).GetSpec().GetTarget()))
+	if err := cmp.Or(err, checkRecovery(req), checkStorage(st, req.GetOptions())); err != nil {
+		return nil, err
+	}
+	j := &argonv1.BackupJob{Type: record.JobRecover, Target: t.GetMeta().GetName(), Options: req.GetOptions(), DryRun: req.GetDryRun()}
+	if req.GetDrill() {
+		j.Type, j.StartTimeout = record.JobDrill, durationpb.New(cmp.Or(req.GetStartTimeout().AsDuration(), defaultStartTimeout))
+	}
+	err = withRepository(ctx, s.Parts, t, func(ctx context.Context, r *repo.Repository) error {
+		return planRecovery(ctx, r, st.Cluster.GetId(), req, j)
+	})
+	if err == nil && !req.GetDryRun() {
+		j, err = submit(ctx, s.Parts, t, j)
+	}
+	return &argonv1.RecoverBackupsResponse{Job: j}, err
+}
+
+func checkRecovery(req *argonv1.RecoverBackupsRequest) error {
+	switch o := req.GetOptions(); {
+	case req.GetDrill() && (o.GetReplace() || o.GetKeepAddresses() || o.GetStopped() || o.GetNetwork() != ""):
+		return ops.Invalidf("a drill starts copies on isolated networks, so it cannot replace or stop workloads, keep their addresses or use another network")
+	case req.GetStartTimeout().AsDuration() < 0, req.GetStartTimeout() != nil && !req.GetDrill():
+		return ops.Invalidf("a start timeout must be positive, and applies only to a drill")
+	}
+	return nil
+}
+
+// planRecovery chooses the backups for a job. The policy's latest configuration backup lists its
+// subjects, so that workloads that were removed long ago do not return.
+func planRecovery(ctx context.Context, r *repo.Repository, ownCluster string, req *argonv1.RecoverBackupsRequest, j *argonv1.BackupJob) error {
+	all, unreadable, err := r.List(ctx)
+	if err != nil {
+		return err
+	}
+	if len(unreadable) > 0 {
+		j.Warnings = append(j.Warnings, "ignored the damaged manifest of "+describe.Names(kindBackup, unreadable))
+	}
+	all = slices.DeleteFunc(all, func(b *argonv1.Backup) bool {
+		return req.GetBefore() != nil && b.GetTime().AsTime().After(req.GetBefore().AsTime())
+	})
+	config, err := latestRun(all, ownCluster, req)
+	if err != nil {
+		return err
+	}
+	definition, err := r.Definition(ctx, config)
+	if err != nil {
+		return fmt.Errorf("%w: recover from an earlier run with --before", err)
+	}
+	if n := len(definition.GetCovered()); n > maxRecoverySubjects {
+		return ops.Errorf(ops.ReasonTooMany, "the policy covers %d subjects (limit %d): restore them individually", n, maxRecoverySubjects)
+	}
+	bySubject := map[string][]*argonv1.Backup{}
+	for _, b := range all {
+		name := record.FormatSubject(b.GetSubject())
+		bySubject[name] = append(bySubject[name], b)
+	}
+	if j.Policy = config.GetPolicy(); !req.GetDrill() {
+		j.Entries = append(j.Entries, entryOf(config))
+	}
+	for _, subject := range definition.GetCovered() {
+		i := slices.IndexFunc(definition.GetProjects(), func(p *argonv1.Project) bool { return p.GetMeta().GetName() == subject.GetProject() })
+		b := retention.Latest(bySubject[record.FormatSubject(subject)], func(b *argonv1.Backup) bool {
+			return b.GetClusterId() == config.GetClusterId() && (i < 0 || b.GetProjectId() == definition.GetProjects()[i].GetMeta().GetId())
+		})
+		switch {
+		case subject.GetKind() == catalog.KindCluster:
+		case b == nil:
+			j.Entries = append(j.Entries, &argonv1.BackupJobEntry{Subject: subject, Error: "the target has no backup of it"})
+		case req.GetDrill() && b.GetAdminOnly():
+			j.Warnings = append(j.Warnings, "skipped "+record.FormatSubject(subject)+", which cannot be isolated from its server")
+		default:
+			j.Entries = append(j.Entries, entryOf(b))
+		}
+	}
+	return nil
+}
+
+// latestRun returns the configuration backup of the policy run that a request selects.
+func latestRun(all []*argonv1.Backup, ownCluster string, req *argonv1.RecoverBackupsRequest) (*argonv1.Backup, error) {
+	runs := slices.DeleteFunc(slices.Clone(all), func(b *argonv1.Backup) bool {
+		return b.GetSubject().GetKind() != catalog.KindCluster || b.GetPolicy() == "" || req.GetPolicy() != "" && b.GetPolicy() != req.GetPolicy() ||
+			req.GetCluster() != "" && !strings.EqualFold(req.GetCluster(), b.GetClusterId()) && req.GetCluster() != b.GetClusterName()
+	})
+	if req.GetDrill() && slices.Contains(distinct(runs, (*argonv1.Backup).GetClusterId), ownCluster) {
+		runs = slices.DeleteFunc(runs, func(b *argonv1.Backup) bool { return b.GetClusterId() != ownCluster })
+	}
+	switch policies := distinct(runs, (*argonv1.Backup).GetPolicy); {
+	case len(runs) == 0:
+		return nil, ops.Errorf(ops.ReasonNotFound, "the target has no matching run of a backup policy").Suggest(ops.Remedy(ops.ActionList, kindBackup, ""))
+	case len(distinct(runs, (*argonv1.Backup).GetClusterId)) > 1:
+		clusters := distinct(runs, func(b *argonv1.Backup) string {
+			return fmt.Sprintf("%.26s (%.63s)", b.GetClusterId(), b.GetClusterName())
+		})
+		return nil, ops.Invalidf("the target has backups of several clusters: choose one of %s with --from-cluster", strings.Join(clusters, ", "))
+	case len(policies) > 1:
+		return nil, ops.Invalidf("the target has backups of several policies: specify one of %s", strings.Join(policies, ", "))
+	}
+	return retention.Latest(runs, func(*argonv1.Backup) bool { return true }), nil
+}
