@@ -43,6 +43,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/control/leadership"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/backupops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/boottime"
@@ -69,6 +70,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/move"
 	"github.com/argon-cluster/argon/internal/volume/replica"
+	"github.com/argon-cluster/argon/internal/volume/restore"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
@@ -184,9 +186,12 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.rbd = s.newRBD(m, meeting)
 	stores := volume.NewRegistry(store, files, m.rbd)
 	movable := &move.Attacher{Stores: stores, Catalog: store.Catalog, View: store.View, Note: store.Note}
+	restorable := &restore.Attacher{
+		Stores: movable, Catalog: storage.Records{Store: m.store}, View: store.View, Source: backupops.RestoreSource{Parts: s.Parts}, Note: store.Note,
+	}
 	m.mirror = store
 	volumes := storage.NewVolumes(storage.Options{
-		Stores: movable, Barrier: meeting, Socket: s.paths.nbd, FDStore: s.fdStore, Owner: s.users.Of, Metrics: served,
+		Stores: restorable, Barrier: meeting, Socket: s.paths.nbd, FDStore: s.fdStore, Owner: s.users.Of, Metrics: served,
 		ShuttingDown: func() bool { return ctx.Err() != nil }, Log: s.Log,
 	})
 	m.mounts = &hostmount.Table{Dir: s.paths.serverMounts(), ProtectedFile: s.paths.mountPoints()}
