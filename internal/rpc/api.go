@@ -54,6 +54,8 @@ type API struct {
 	recorder *taskops.Recorder
 	// watchers counts the WatchCluster streams of each user.
 	watchers peerlimit.Counter
+	// fileRequests counts the requests that read files from backups.
+	fileRequests peerlimit.Counter
 	// simulating is set while a what-if simulation runs.
 	simulating atomic.Bool
 }

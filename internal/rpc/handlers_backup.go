@@ -34,7 +34,7 @@ func (a *API) backupData() (backupops.Data, error) {
 
 func (a *API) storedBackups() (backupops.Backups, error) {
 	p, err := a.parts()
-	return backupops.Backups{Parts: p}, err
+	return backupops.Backups{Parts: p, FileRequests: &a.fileRequests}, err
 }
 
 func (h backupHandler) GenerateBackupKey(ctx context.Context, req *connect.Request[argonv1.GenerateBackupKeyRequest]) (*connect.Response[argonv1.GenerateBackupKeyResponse], error) {

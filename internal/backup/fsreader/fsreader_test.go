@@ -30,12 +30,13 @@ fill() (
 	seq -f 'pwrite -q %.0f 3k' 0 16384 7000000 | xfs_io -f fragmented >/dev/null
 )
 truncate -s 320M disk; mkdir m; $1 -q disk >/dev/null
-mount -o loop,$2 disk m; fill m/old; yes | head -c 2M >m/deleted; umount m
-mount -o loop,$2 disk m; rm m/deleted; sync -f m
-fallocate -l 2M m/preallocated || true
+mount -o loop,$2 disk m; fill m/old; yes | head -c 8M >m/deleted; umount m
+mount -o loop,$2 disk m; rm m/deleted; umount m
+mount -o loop,$2 disk m; fallocate -l 8M m/preallocated || true
 yes "$(printf 'pwrite -q 0 1\nfsync\ntruncate 0')" | head -n $3 | xfs_io -f m/wrap >/dev/null
 fill m/freed; sync -f m; rm -r m/freed; sync -f m
-fill m/new; seq 9 >>m/old/text; chmod 600 m/old/fragmented; mv m/old/block/file-1* m/old/small; sync -f m
+fill m/new; seq 9 >>m/old/text; chmod 600 m/old/fragmented; mv m/old/block/file-1* m/old/small
+sync m/new/text m/new/fragmented m/new/journal-magic m/old/text m/old/small # syncfs would also write ext4's metadata in place
 touch m/unsynced; xfs_io -x -c shutdown m; umount m
 cp disk copy; mount -o loop copy m; tar -C m --format=posix -cf want.tar .
 `

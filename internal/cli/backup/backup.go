@@ -28,7 +28,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
   argon backup restore machine/web --as web2`,
 		targetCommand(sess), policyCommand(sess), jobCommand(sess),
 		createCommand(sess), listCommand(sess), showCommand(sess), removeCommand(sess), verifyCommand(sess), pruneCommand(sess),
-		restoreCommand(sess), recoverCommand(sess), drillCommand(sess))
+		restoreCommand(sess), recoverCommand(sess), drillCommand(sess), filesCommand(sess), extractCommand(sess), exportCommand(sess))
 }
 
 // backupHelp explains the BACKUP argument.
@@ -93,6 +93,9 @@ func listCommand(sess *session.Session) *cobra.Command {
 		warn(sess, warnings)
 		return output.PrintList(sess.Out, *f, backups, backupColumns)
 	})
+	addOffline(sess, cmd, func(ctx context.Context, r *repository, args []string) error {
+		return r.list(ctx, *f, optional(args), req.Policy)
+	})
 	return cmd
 }
 
@@ -111,6 +114,9 @@ func showCommand(sess *session.Session) *cobra.Command {
 			return err
 		}
 		return showBackup(sess, *f, res.GetBackup())
+	})
+	addOffline(sess, cmd, func(ctx context.Context, r *repository, args []string) error {
+		return r.show(ctx, *f, args[0])
 	})
 	return cmd
 }
@@ -137,6 +143,9 @@ frees the space. Without a terminal, the command requires --yes.`,
 			_, err := client.Call(ctx, c.Backups.RemoveBackup, &argonv1.RemoveBackupRequest{Name: id, Target: target})
 			return err
 		})
+	})
+	addOffline(sess, cmd, func(ctx context.Context, r *repository, args []string) error {
+		return r.remove(ctx, yes, args)
 	})
 	return cmd
 }
@@ -177,13 +186,16 @@ The next backup uploads damaged chunks again.
 		}
 		return follow.one(ctx, c, res.GetJob())
 	})
+	addOffline(sess, cmd, func(ctx context.Context, r *repository, args []string) error {
+		return r.verify(ctx, *follow.format, optional(args))
+	})
 	return cmd
 }
 
 func pruneCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "prune", Short: "Apply the retention rules and delete unused chunks",
-		Long:    "Removes the backups that their policies no longer keep, and deletes the chunks\nthat no backup needs. Backups can run at the same time.",
+		Long:    "Removes the backups that their policies no longer keep, and deletes the chunks\nthat no backup needs. Backups can run at the same time.\n\nWith --repository, the --keep flags replace the rules of the policies.",
 		Example: "  argon backup prune --dry-run\n  argon backup prune --target offsite",
 		Args:    command.NoArgs,
 	}
@@ -197,6 +209,7 @@ func pruneCommand(sess *session.Session) *cobra.Command {
 		}
 		return follow.one(ctx, c, res.GetJob())
 	})
+	addOfflinePrune(sess, cmd, follow.format, &req.DryRun)
 	return cmd
 }
 

@@ -32,13 +32,13 @@ func addBandwidth(cmd *cobra.Command, to *uint64, zeroMeans string) {
 	cmd.Flags().Var((*cliflag.ByteSize)(to), "bandwidth", "bytes per second that each backup may read, such as 50M; 0 means "+zeroMeans)
 }
 
-// takesOptional accepts at most one argument.
-func takesOptional(name string) cobra.PositionalArgs {
+// takesOptional accepts the named arguments, with or without the last.
+func takesOptional(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
-		if len(args) == 0 {
-			return nil
+		if len(args) < len(names) {
+			return command.Takes(names[:len(names)-1]...)(cmd, args)
 		}
-		return command.Takes(name)(cmd, args)
+		return command.Takes(names...)(cmd, args)
 	}
 }
 

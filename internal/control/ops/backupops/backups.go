@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
@@ -30,7 +31,11 @@ const (
 
 // Backups implements the operations on backups. The catalog has no record of a backup (invariant B1),
 // so they read the repositories.
-type Backups struct{ Parts *ops.Parts }
+type Backups struct {
+	Parts *ops.Parts
+	// FileRequests counts this server's requests that list or extract files.
+	FileRequests *peerlimit.Counter
+}
 
 // stored is a backup with its target.
 type stored struct {

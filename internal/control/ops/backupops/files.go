@@ -3,26 +3,83 @@ package backupops
 import (
 	"context"
 	"errors"
+	"io/fs"
+	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backup/browse"
+	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
+// These limits bound the memory and the time that hostile file systems can cost a server.
+const (
+	maxFileRequests           = 4
+	maxFileRequestsPerProject = 3
+	fileIdleTimeout           = 10 * time.Minute
+	fileTimeout               = 24 * time.Hour
+)
+
 // ListBackupFiles lists a directory in a backup.
-func (s Backups) ListBackupFiles(ctx context.Context, req *argonv1.ListBackupFilesRequest) (*argonv1.ListBackupFilesResponse, error) {
-	_, b, err := s.lookUp(ctx, req)
-	if err != nil {
-		return nil, err
-	}
-	_, release, err := Open(ctx, s.Parts, b.target)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
-	return nil, TargetError(s.Parts, b.target, errors.ErrUnsupported)
+func (s Backups) ListBackupFiles(ctx context.Context, req *argonv1.ListBackupFilesRequest) (res *argonv1.ListBackupFilesResponse, err error) {
+	err = s.readFiles(ctx, req, fileIdleTimeout, func(ctx context.Context, r *repo.Repository, b *argonv1.Backup) (err error) {
+		res, err = browse.List(ctx, r, b, req)
+		return err
+	})
+	return res, err
 }
 
-// ExtractBackupFile streams a file from a backup.
-func (s Backups) ExtractBackupFile(context.Context, *argonv1.ExtractBackupFileRequest, ops.Sender[argonv1.ExtractBackupFileResponse]) error {
-	return errors.ErrUnsupported
+// ExtractBackupFile streams a file from a backup, or a directory as a tar archive.
+func (s Backups) ExtractBackupFile(ctx context.Context, req *argonv1.ExtractBackupFileRequest, stream ops.Sender[argonv1.ExtractBackupFileResponse]) error {
+	if req.GetPath() == "" {
+		return ops.Invalidf("specify the path to extract")
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	idle := time.AfterFunc(fileIdleTimeout, func() { cancel(fileTimeoutError(fileIdleTimeout)) })
+	defer idle.Stop()
+	return s.readFiles(ctx, req, fileTimeout, func(ctx context.Context, r *repo.Repository, b *argonv1.Backup) error {
+		return browse.Extract(ctx, r, b, req, func(res *argonv1.ExtractBackupFileResponse) error {
+			idle.Reset(fileIdleTimeout)
+			return stream.Send(res)
+		})
+	})
+}
+
+func fileTimeoutError(timeout time.Duration) error {
+	return ops.Errorf(ops.ReasonTimeout, "reading files from the backup timed out after %v", timeout)
+}
+
+// readFiles calls read with the requested backup, and converts its error to an API error.
+func (s Backups) readFiles(ctx context.Context, req backupRequest, timeout time.Duration, read func(context.Context, *repo.Repository, *argonv1.Backup) error) error {
+	_, b, err := s.lookUp(ctx, req)
+	if err != nil {
+		return err
+	}
+	for key, limit := range map[string]int{"all": maxFileRequests, "project/" + b.GetSubject().GetProject(): maxFileRequestsPerProject} {
+		if !s.FileRequests.Acquire(key, 1, limit) {
+			return ops.Errorf(ops.ReasonBusy, "%d requests are already reading files from backups on this server: try again later", limit)
+		}
+		defer s.FileRequests.Release(key, 1)
+	}
+	r, release, err := Open(ctx, s.Parts, b.target)
+	if err != nil {
+		return err
+	}
+	defer release()
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fileTimeoutError(timeout))
+	defer cancel()
+	switch err = read(ctx, r, b.Backup); {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case errors.Is(err, repo.ErrDamaged):
+		return TargetError(s.Parts, b.target, err)
+	case errors.Is(err, browse.ErrAmbiguous):
+		return ops.Errorf(ops.ReasonInvalid, "%w", err)
+	case errors.Is(err, fs.ErrNotExist):
+		return ops.Errorf(ops.ReasonNotFound, "%w", err)
+	}
+	return ops.Errorf(ops.ReasonUnsuitable, "backup %s: %w", b.GetId(), err)
 }
