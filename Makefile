@@ -138,7 +138,7 @@ UNIT     = -json -vet=off -p 4 -timeout 20m -skip '^TestSoak$$'
 E2E      = $(GO) test -json -vet=off -count 1 ./test/e2e
 
 .PHONY: test
-test: needs-test build $(GUEST) ## Run unit tests, 100 simulation seeds and ten end-to-end tests
+test: needs-test build $(GUEST) ## Run unit tests, 100 simulation seeds and the main end-to-end tests
 	$(GO) test $(UNIT) $(PACKAGES) | $(REPORT)
 	$(E2E) -parallel 3 -timeout 20m -tier quick | $(REPORT)
 

@@ -44,7 +44,6 @@ func TestScripts(t *testing.T) {
 			"oneline":   oneLine,
 			"devup":     devUp,
 			"apidoc":    apiExamples,
-			"backupdoc": backupExample,
 			"random":    randomFile,
 			"spoil":     spoil,
 			"cut":       cut,

@@ -57,21 +57,6 @@ func apiExamples(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// backupExample is a test script command that copies the backup script from
-// docs/how-to/snapshots.md to a file. It edits the script to store backups in ./backup. Usage:
-// backupdoc PAGE FILE.
-func backupExample(ts *testscript.TestScript, _ bool, args []string) {
-	page, err := os.ReadFile(args[0])
-	ts.Check(err)
-	_, script, found := strings.Cut(string(page), "#!/bin/sh -e\n# backup.sh VOLUME\n")
-	script, _, ends := strings.Cut(script, "\n```")
-	if !found || !ends || !strings.Contains(script, "/backup/") {
-		ts.Fatalf("%s has no backup.sh", args[0])
-	}
-	script = strings.ReplaceAll(script, "/backup/", ts.MkAbs("backup")+"/")
-	ts.Check(os.WriteFile(ts.MkAbs(args[1]), []byte("set -e\n"+script+"\n"), 0o600))
-}
-
 // randomFile creates a file of random bytes: random FILE SIZE.
 func randomFile(ts *testscript.TestScript, _ bool, args []string) {
 	n, err := bytesize.Parse(args[1])

@@ -1,53 +1,83 @@
 package rpc
 
 import (
-	"context"
+	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/backup/repo"
+	"github.com/argon-cluster/argon/internal/backup/target"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/authz"
 )
 
-// heldBackups is a fake backup source. It sends the first part of each backup, and then keeps the
-// backup open until the release channel is closed.
-type heldBackups struct {
-	ops.Members
-	release chan struct{}
+// storeBackup writes an empty backup with the given manifest, and returns its ID.
+func storeBackup(t *testing.T, dir string, key repo.Key, b *argonv1.Backup) string {
+	t.Helper()
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	store, err := target.Open(t.Context(), &argonv1.BackupTargetSpec{Url: dir}, "")
+	check(err)
+	r, err := repo.Open(t.Context(), store, key)
+	check(err)
+	defer r.Close()
+	session, err := r.Begin(t.Context(), strings.ToLower(catalog.NewID()))
+	check(err)
+	defer session.Close(t.Context())
+	w, err := session.NewWriter(t.Context(), repo.WriteOptions{})
+	check(err)
+	check(w.Commit(t.Context(), b, nil))
+	return b.GetId()
 }
 
-func (h heldBackups) Backup(ctx context.Context, _ bool, send func([]byte) error) error {
-	err := send([]byte("part"))
-	select {
-	case <-h.release:
-	case <-ctx.Done():
-	}
-	return err
-}
-
-// A confined server may run only one backup at a time, because each backup in progress keeps a copy
-// of the catalog on the voter's disk.
-func TestConfinedServerGetsOneBackupAtATime(t *testing.T) {
-	w := confinedFixture(t)
-	held := heldBackups{w.parts.Members, make(chan struct{})}
-	w.parts.Members = held
-	b := w.as(serverB)
-	begin := func() (*connect.ServerStreamForClient[argonv1.BackupClusterResponse], error) {
-		stream, err := b.cluster.BackupCluster(t.Context(), connect.NewRequest(&argonv1.BackupClusterRequest{}))
-		w.must(err)
-		stream.Receive()
-		return stream, stream.Err()
-	}
-	first, err := begin()
+func TestBackupAccess(t *testing.T) {
+	w, dir, key := newTenants(t), t.TempDir(), repo.NewKey()
+	tenant := w.member("tenant", authz.Admin, "shop")
+	w.root.ok("CreateBackupTarget", `{"name": "t", "spec": {"url": %q}, "recoveryKey": %q}`, dir, key.Encode())
+	st, err := w.parts.CurrentState(t.Context())
 	w.must(err)
-	if _, err := begin(); err == nil {
-		t.Error("a second backup started during the first")
+	store := func(change func(*argonv1.Backup)) string {
+		b := &argonv1.Backup{
+			Subject: &argonv1.BackupSubject{Kind: "volume", Name: "db", Project: "shop"}, Policy: "nightly",
+			ClusterId: st.Cluster.GetId(), ProjectId: st.ProjectByKey("shop").GetMeta().GetId(),
+		}
+		change(b)
+		return storeBackup(t, dir, key, b)
 	}
-	close(held.release)
-	for first.Receive() {
+	own := store(func(*argonv1.Backup) {})
+	tenant.fails("not_found", "GetBackup", `{"name": %q}`, own)
+	w.root.ok("SetBackupTarget", `{"name": "t", "spec": {"projects": ["shop"]}}`)
+	tenant.ok("GetBackup", `{"name": %q}`, own)
+	tenant.fails("only a cluster admin", "RemoveBackup", `{"name": %q}`, own)
+	tenant.fails("only a cluster admin", "CreateBackup", `{"name": "cluster"}`)
+	tenant.fails("must be in project shop", "CreateBackup", `{"name": "volume/lab/db"}`)
+	if tenant.ok("ListBackupTargets", `{}`).has(dir) || w.root.ok("ListBackupTargets", `{}`).has("ARGON1") {
+		t.Error("a response reveals the target's location or key")
 	}
-	if _, err := begin(); err != nil {
-		t.Errorf("backup after the first has ended: %v", err)
+
+	for name, change := range map[string]func(*argonv1.Backup){
+		"another project":   func(b *argonv1.Backup) { b.Subject.Project = "lab" },
+		"another cluster":   func(b *argonv1.Backup) { b.ClusterId = "other" },
+		"a removed project": func(b *argonv1.Backup) { b.ProjectId = "removed" },
+		"a message bus":     func(b *argonv1.Backup) { b.AdminOnly = true },
+	} {
+		id := store(change)
+		for _, method := range []string{"GetBackup", "RestoreBackup", "RemoveBackup", "ListBackupFiles", "ExtractBackupFile"} {
+			tenant.fails("not_found", method, `{"name": %q}`, id)
+		}
+		if tenant.ok("ListBackups", `{}`).has(id) || !w.root.in("").ok("ListBackups", `{}`).has(id) {
+			t.Errorf("want the backup of %s listed only for a cluster admin", name)
+		}
 	}
+
+	w.root.ok("CreateBackup", `{"name": "cluster"}`)
+	if !tenant.ok("RestoreBackup", `{"name": %q}`, own).has("restricted") || tenant.ok("ListBackupJobs", `{}`).has("cluster") {
+		t.Error("a tenant's job is unrestricted, or the tenant sees the cluster's jobs")
+	}
+	w.root.fails("is being restored", "RemoveBackup", `{"name": %q}`, own)
+	w.root.fails("in use by job", "RemoveBackupTarget", `{"name": "t"}`)
 }

@@ -20,7 +20,7 @@ func TestChangesHaveRevisions(t *testing.T) {
 	// These RPCs need no revision field, because they either have no catalog record of their own or
 	// act on an immutable record.
 	without := map[string]bool{
-		"SetCluster": true, "RemoveSnapshot": true, "RemoveShareSnapshot": true, "SetServer": true,
+		"SetCluster": true, "RemoveSnapshot": true, "RemoveShareSnapshot": true, "SetServer": true, "RemoveBackup": true,
 		"SetIdentityProvider": true, "SetConsoleCertificate": true, "RemoveCredential": true, "SetPassword": true, "SetTotp": true,
 		"SetRegistry": true, "RemoveRegistry": true, // Like a password, a login is only ever replaced as a whole.
 	}

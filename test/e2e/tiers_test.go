@@ -18,6 +18,7 @@ var tier = flag.String("tier", "", "run one tier of tests: quick, ci or long (de
 // is in neither quickTier nor longTier belongs to the ci tier.
 var quickTier = []string{
 	"TestApply",               // apply, secrets
+	"TestBackupVolume",        // backups, restores
 	"TestBus",                 // messaging, JetStream
 	"TestCloneFromCheckpoint", // checkpoints, clones
 	"TestConnect",             // volumes over NBD
@@ -35,6 +36,8 @@ var longTier = []string{
 	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
 	// These tests start many containers, the first also under Podman.
 	"TestPodmanParity", "TestRunOptions",
+	// Backups with a Debian guest, many kills, or a large volume.
+	"TestBackupDisaster", "TestBackupFaults", "TestRestoreWithoutSpace",
 	// Container images.
 	"TestRegistry", "TestImageArchive", "TestMachineRunSeedsVolumes",
 	// Ceph's daemons need the whole host.

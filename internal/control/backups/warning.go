@@ -45,7 +45,7 @@ func Warnings(st *catalog.State, now time.Time) (w []apiview.Warning) {
 	statuses := Statuses(st)
 	for purpose, s := range statuses {
 		policy := catalog.Named(&st.BackupPolicies, purpose.Policy)
-		if j := s.Last; j.GetState() == record.JobFailed && (scheduled[purpose] || recentManual(st, j, now)) && !superseded(statuses, j) {
+		if j := s.Last; j.GetState() == record.JobFailed && (scheduled[purpose] || recentManual(st, j, now)) && !superseded(st, statuses, j) {
 			w = append(w, jobWarning("backup-failed", j, "failed: "+j.GetResult()))
 		}
 		if j := s.Active; j != nil && scheduled[purpose] && overdue(policy, j.GetMeta().GetCreated().AsTime(), now) {
@@ -89,11 +89,19 @@ func recentManual(st *catalog.State, j *argonv1.BackupJob, now time.Time) bool {
 	return j.GetType() == record.JobDrill || j.GetType() == record.JobBackup && j.GetPolicy() == "" && err == nil
 }
 
-// superseded reports whether a manual job has since done the work of a failed one.
-func superseded(statuses map[Purpose]Status, failed *argonv1.BackupJob) bool {
-	manual := PurposeOf(failed)
-	manual.Policy = ""
-	return statuses[manual].LastSuccess.GetMeta().GetCreatedRevision() > failed.GetMeta().GetCreatedRevision()
+// superseded reports whether a later job has done the work of a failed one.
+func superseded(st *catalog.State, statuses map[Purpose]Status, failed *argonv1.BackupJob) bool {
+	succeeded := func(policy string) bool {
+		purpose := PurposeOf(failed)
+		purpose.Policy = policy
+		return statuses[purpose].LastSuccess.GetMeta().GetCreatedRevision() > failed.GetMeta().GetCreatedRevision()
+	}
+	for p := range st.BackupPolicies.Values() {
+		if failed.GetPolicy() == "" && succeeded(p.GetMeta().GetName()) {
+			return true
+		}
+	}
+	return succeeded("")
 }
 
 // NextRun returns the time at which a policy runs next, or the zero time if it is paused.

@@ -1,0 +1,145 @@
+package backups
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+)
+
+func testState() *catalog.State {
+	st := opstest.NewState("a", "b", "c")
+	st.Cluster = &argonv1.Cluster{Id: "here"}
+	st.BackupTargets.Put("t", &argonv1.BackupTarget{Meta: meta("t"), Spec: &argonv1.BackupTargetSpec{MaxJobs: 2}})
+	return st
+}
+
+func meta(name string) *argonv1.Meta { return &argonv1.Meta{Id: name, Name: name} }
+
+// at returns a time on the first day of the tests.
+func at(hour int) time.Time { return time.Date(2026, 1, 1, hour, 0, 0, 0, time.UTC) }
+
+func putPolicy(st *catalog.State, spec *argonv1.BackupPolicySpec) *argonv1.BackupPolicy {
+	spec.Target, spec.Schedule = "t", "0 2 * * *"
+	p := &argonv1.BackupPolicy{Meta: meta("nightly"), Spec: spec, Scheduled: timestamppb.New(at(2))}
+	st.BackupPolicies.Put("nightly", p)
+	return p
+}
+
+func putJob(st *catalog.State, volume string, state argonv1.BackupJobState) *argonv1.BackupJob {
+	j := NewJob(&argonv1.BackupJob{Type: record.JobBackup, Target: "t", Policy: "nightly", Subject: &argonv1.BackupSubject{Kind: "volume", Name: volume}}, "", at(2))
+	j.State, j.Meta.CreatedRevision = state, int64(st.BackupJobs.Len()+1)
+	st.BackupJobs.Put(j.GetMeta().GetId(), j)
+	return j
+}
+
+func expect[T any](t *testing.T, list []T, format func(T) string, want string) {
+	t.Helper()
+	var got []string
+	for _, v := range list {
+		got = append(got, format(v))
+	}
+	if strings.Join(got, " ") != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestCoverage(t *testing.T) {
+	st, prod := testState(), map[string]string{"env": "prod"}
+	for _, name := range []string{"disk", "shared", "alone"} {
+		opstest.PutVolume(st, name, "a")
+	}
+	opstest.PutVolume(st, "scratch", "a").Meta.Labels = map[string]string{LabelBackup: Exclude}
+	opstest.PutVolume(st, "staged", "a").BackupJobId = "job"
+	st.Machines.Put("vm", &argonv1.Machine{Meta: &argonv1.Meta{Id: "vm", Name: "vm", Labels: prod}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"disk"}}})
+	mounts := []*argonv1.AppVolume{{Name: "shared"}}
+	st.Apps.Put("init", &argonv1.App{Meta: meta("init"), Spec: &argonv1.AppSpec{Job: &argonv1.Job{Tasks: 1}, Volumes: mounts}})
+	st.Apps.Put("web", &argonv1.App{Meta: meta("web"), Spec: &argonv1.AppSpec{Instances: 1, Volumes: mounts}})
+	p := putPolicy(st, &argonv1.BackupPolicySpec{Selector: prod})
+
+	expect(t, Covered(st, p), record.FormatSubject, "cluster machine/vm")
+	expect(t, Uncovered(st), record.FormatSubject, "app/init app/web volume/alone")
+	expect(t, []string{"init", "web"}, func(app string) string { return fmt.Sprint(ops.NamesOf(appVolumes(st, st.Apps.Get(app)))) }, "[] [shared]")
+	p.Spec.Paused = true
+	expect(t, Uncovered(st)[:1], record.FormatSubject, "machine/vm")
+}
+
+func TestAssign(t *testing.T) {
+	st := testState()
+	opstest.PutVolume(st, "db", "a", "c").Attachment = &argonv1.Attachment{ServerId: "a", MachineId: "vm"}
+	for _, volume := range []string{"db", "db", "second", "third"} {
+		putJob(st, volume, record.JobQueued)
+	}
+	commit := func(j *argonv1.BackupJob) string {
+		st.BackupJobs.Put(j.GetMeta().GetId(), j)
+		return fmt.Sprintf("%s@%s#%d", j.GetSubject().GetName(), j.GetServerId(), j.GetAttempt())
+	}
+	expect(t, Assign(st, at(2)), commit, "db@c#1 second@a#1")
+	expect(t, Assign(st, at(2)), commit, "")
+
+	st.Leases.Delete("c")
+	opstest.Demote(st, "a")
+	st.Servers.Get("a").Roles = []argonv1.Role{record.RoleStore}
+	expect(t, Assign(st, at(2)), commit, "db@b#2 second@b#2")
+}
+
+func TestDue(t *testing.T) {
+	for name, tc := range map[string]struct {
+		schedule string
+		now      time.Time
+		want     bool
+	}{
+		"before the next run":        {"0 2 * * *", at(25), false},
+		"at the next run":            {"0 2 * * *", at(26), true},
+		"slightly slower clock":      {"0 2 * * *", at(2).Add(-time.Minute), false},
+		"the clock was a year ahead": {"0 2 * * *", at(2).AddDate(-1, 0, 0), true},
+		"never":                      {Never, at(1000), false},
+	} {
+		if got := Due(tc.schedule, "", at(2), tc.now); got != tc.want {
+			t.Errorf("%s: got %v, want %v", name, got, tc.want)
+		}
+	}
+}
+
+func TestWarnings(t *testing.T) {
+	st, key := testState(), func(w apiview.Warning) string { return w.Key }
+	opstest.PutVolume(st, "db", "a")
+	putPolicy(st, &argonv1.BackupPolicySpec{})
+	j := putJob(st, "db", record.JobRunning)
+	expect(t, Warnings(st, at(13)), key, "")
+	expect(t, Warnings(st, at(15)), key, "backup-overdue/backup/t/volume/db")
+
+	j.State = record.JobFailed
+	for range 2 * keptJobs {
+		putJob(st, "removed", record.JobFailed)
+	}
+	expect(t, Warnings(st, at(15)), key, "backup-failed/backup/t/volume/db")
+	if old := OldJobs(st); len(old) != keptJobs || slices.Contains(old, j) {
+		t.Errorf("%d jobs are old, want %d without the one that causes a warning", len(old), keptJobs)
+	}
+	putJob(st, "db", record.JobSucceeded).Policy = ""
+	expect(t, Warnings(st, at(15)), key, "")
+	expect(t, Warnings(st, at(39)), key, "backup-overdue/nightly")
+}
+
+func TestExpired(t *testing.T) {
+	st := testState()
+	putPolicy(st, &argonv1.BackupPolicySpec{Keep: &argonv1.BackupRetention{Last: 1}})
+	opstest.PutVolume(st, "db", "a").Restore = &argonv1.VolumeRestore{BackupId: "in-use"}
+	var all []*argonv1.Backup
+	for i, id := range []string{"foreign", "foreign-too", "manual", "locked", "in-use", "old", "latest"} {
+		all = append(all, &argonv1.Backup{Id: id, ClusterId: "here", Policy: "nightly", Sequence: uint64(i)})
+	}
+	all[0].ClusterId, all[1].ClusterId, all[2].Policy, all[3].LockedUntil = "there", "there", "", timestamppb.New(at(3))
+	expect(t, Expired(st, st.BackupTargets.Get("t"), all, at(2)), strings.ToLower, "old")
+}

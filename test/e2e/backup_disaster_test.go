@@ -1,0 +1,143 @@
+package e2e_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// startShop runs an app with a secret, a volume and backup hooks, in a network with a firewall rule.
+func startShop(c *backupCluster) {
+	password := filepath.Join(c.t.TempDir(), "password")
+	must(c.t, os.WriteFile(password, []byte("open-sesame"), 0o600))
+	c.do("secret set password --file", password)
+	c.do("network create shop")
+	c.do("app run web --network shop --label env=prod --secret password --volume webdata:/data,size=64MiB --publish 8081:80", harness.Program(c.t),
+		"--backup-before", `["/web", "add", "/data/before"]`, "--backup-after", `["/web", "add", "/data/after"]`)
+	c.do("firewall create no-ssh --network shop --to web-1 --port 22 --deny")
+	c.expectPage("/add", "1")
+}
+
+func (c *backupCluster) expectPage(path, want string) {
+	c.t.Helper()
+	var page string
+	c.Eventually("the app responds", func() bool {
+		page = c.Get("http://" + net.JoinHostPort(c.s.Address, "8081") + path)
+		return page != ""
+	})
+	c.contains(page, want)
+}
+
+// checkShop expects the state of the app between its hooks.
+func checkShop(c *backupCluster) {
+	c.t.Helper()
+	c.expectPage("/file/run/secrets/password", "open-sesame")
+	c.expectPage("/file/data/before", "<nil>")
+	c.expectPage("/file/data/after", "no such file")
+	c.expectPage("/add", "2")
+	c.contains(c.do("firewall ls"), "no-ssh")
+}
+
+// TestBackupApp runs a drill, restores an app in place, and recovers it in another cluster.
+func TestBackupApp(t *testing.T) {
+	t.Parallel()
+	harness.NeedRoot(t)
+	site := devcluster.Options{Servers: 1, Netns: true}
+	c := newBackupCluster(t, site)
+	startShop(c)
+	c.do("share create home --size 320MiB --label env=prod")
+	c.do("backup policy create nightly --schedule @yearly --select env=prod")
+	c.do("backup policy run nightly")
+	c.contains(c.do("backup show app/web"), "quiesced")
+	c.expectPage("/file/data/after", "<nil>")
+	c.expectPage("/add", "2")
+
+	c.contains(c.job("drill").GetResult(), "2 backups")
+	if projects := c.do("project ls"); strings.Contains(projects, "drill") {
+		t.Errorf("the drill left its project:\n%s", projects)
+	}
+
+	c.do("app update web --backup-before", `["/web", "fail"]`)
+	c.fails("backup create app/web", "failing as requested")
+	c.do("app stop web")
+	c.do("secret set password --file", c.target.KeyFile)
+	c.contains(c.job("restore app/web --replace").GetWarnings(), "secret password has changed")
+	checkShop(c)
+	c.expectNoLeftovers()
+
+	other := c.another(site)
+	other.job("recover")
+	checkShop(other)
+	other.Running(other.s, "home")
+	other.contains(shareView(other.Cluster, other.s, "home").GetAddresses(), fmt.Sprint(shareView(c.Cluster, c.s, "home").GetAddresses()))
+}
+
+// TestBackupDisaster backs up PostgreSQL in a Debian machine under load, an app and a share. It destroys
+// the cluster, and recovers everything in a new one from the target and the key.
+func TestBackupDisaster(t *testing.T) {
+	t.Parallel()
+	harness.NeedRoot(t)
+	debian, site := harness.DebianImage(t), devcluster.Options{Servers: 3, Netns: true, Settings: &argonv1.Settings{Lease: durationpb.New(20 * time.Second)}}
+	c := newBackupCluster(t, site)
+	c.do("image import debian", debian)
+	c.do("machine create db --image debian --memory 512MiB --publish 5432:5432 --label env=prod --user alice --ssh-key", newSSHLogin(c.Cluster, "alice").public())
+	startShop(c)
+	c.do("share create home --size 320MiB --label env=prod")
+	c.do("image import nfs", harness.NFSImage(t))
+	c.do("machine create client --image nfs --memory 160MiB --label env=prod")
+	c.do("share allow home machine/client")
+	inShare := func(c *backupCluster, command string) {
+		c.Running(c.s, "client")
+		client := newShareClient(c.Cluster, c.s, "client")
+		client.mount(shareView(c.Cluster, c.s, "home"))
+		client.must(command)
+	}
+	inShare(c, "echo precious >/mnt/home/file && sync")
+
+	db := &database{t: t, c: c.Cluster, url: databaseAt(c.s)}
+	db.prepare()
+	stop := db.write()
+	defer stop()
+	c.do("backup policy create nightly --schedule @yearly --select env=prod")
+	var committed int64
+	for range 2 { // The second backup is incremental.
+		start := db.confirmed.Load()
+		c.Eventually("transactions are committed", func() bool { return db.confirmed.Load() > start+200 })
+		committed = db.confirmed.Load()
+		t.Log(c.do("backup policy run nightly"))
+	}
+	c.contains(c.do("backup show machine/db"), "frozen")
+	stop()
+	for _, s := range c.Servers() {
+		must(t, s.Kill(t.Context()))
+	}
+	for _, s := range c.Servers() {
+		must(t, os.RemoveAll(s.Dir))
+	}
+
+	c = c.another(site)
+	t.Log(c.do("backup recover"))
+	checkShop(c)
+	inShare(c, "grep precious /mnt/home/file")
+	db = &database{t: t, c: c.Cluster, url: databaseAt(c.s)}
+	db.retry("the restored database responds", func(ctx context.Context, conn *pgx.Conn) error {
+		var found int64
+		err := conn.QueryRow(ctx, "SELECT count(*) FROM t WHERE n <= $1", committed).Scan(&found)
+		if err == nil && found != committed {
+			t.Errorf("found %d of the %d transactions that were committed before the backup", found, committed)
+		}
+		return err
+	})
+}
