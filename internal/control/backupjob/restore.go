@@ -35,6 +35,9 @@ const (
 	stallLimit = 10 * time.Minute
 )
 
+// errSkipped ends an entry without failing its recovery, so that a recovery can be run again.
+var errSkipped = errors.New("skipped: it already exists")
+
 // restoreJob holds the state that the entries of a restore, a recovery or a drill share.
 type restoreJob struct {
 	*job
@@ -129,18 +132,20 @@ func (r *restoreJob) forEach(ctx context.Context, step func(*restorer, context.C
 // summarize describes the outcome of a job's entries, and the age of the restored data.
 func summarize(j *argonv1.BackupJob, now time.Time) (string, error) {
 	var failed []string
-	oldest := now
+	oldest, tried := now, len(j.GetEntries())
 	for _, e := range j.GetEntries() {
 		switch taken := e.GetTime().AsTime(); {
 		case e.GetError() != "" && j.GetType() == record.JobRestore:
 			return "", errors.New(e.GetError())
+		case e.GetError() == errSkipped.Error():
+			tried--
 		case e.GetError() != "":
 			failed = append(failed, record.FormatSubject(e.GetSubject()))
 		case taken.Before(oldest):
 			oldest = taken
 		}
 	}
-	age, count := now.Sub(oldest).Round(time.Second), english.Plural(len(j.GetEntries()), "backup", "")
+	age, count := now.Sub(oldest).Round(time.Second), english.Plural(tried, "backup", "")
 	switch {
 	case len(failed) > 0:
 		return "", fmt.Errorf("%d of %s failed: %s", len(failed), count, strings.Join(failed, ", "))
@@ -241,7 +246,7 @@ func (r *restorer) restore(ctx context.Context) error {
 		return nil
 	}
 	if _, err := backupops.Replaced(st, r.to, r.options); reasonOf(err) == ops.ReasonExists && r.spec.GetType() == record.JobRecover {
-		return errors.New("already exists, and was left unchanged")
+		return errSkipped
 	} else if err != nil {
 		return err
 	}

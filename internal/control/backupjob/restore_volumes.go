@@ -49,7 +49,15 @@ func (r *restorer) staged(st *catalog.State, saved *argonv1.Volume) (*argonv1.Vo
 	if v.GetBackupJobId() != r.id || v.GetRemoving() {
 		return nil, fmt.Errorf("volume %s was removed during the restore", r.stagedName(saved))
 	}
-	return v, nil
+	return v, r.checkNoLoss(v)
+}
+
+// checkNoLoss returns an error if a volume lacks data although the user has not accepted that.
+func (r *restorer) checkNoLoss(v *argonv1.Volume) error {
+	if len(v.GetLostRanges()) > 0 && !r.options.GetAllowDamage() {
+		return fmt.Errorf("volume %s may be incomplete, because a recovery of the catalog interrupted its restore", v.GetMeta().GetName())
+	}
+	return nil
 }
 
 // stage creates the missing staged volumes. Each has its own transaction, so that the placement of the
@@ -145,6 +153,7 @@ func (r *restorer) awaitLive(ctx context.Context) error {
 		for _, v := range w.Volumes {
 			if pending += bytesToCopy(v); v.GetRestore() == nil && len(v.GetLostRanges()) > 0 {
 				r.notef("%s", describeLoss(v))
+				err = cmp.Or(err, r.checkNoLoss(v))
 			}
 		}
 		waiting := slices.DeleteFunc(w.Volumes, func(v *argonv1.Volume) bool { return v.GetRestore() == nil })
