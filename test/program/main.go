@@ -46,6 +46,12 @@ func main() {
 		}
 		return
 	}
+	if len(os.Args) > 3 && os.Args[1] == "write" { // writes a file without fsync
+		if err := os.WriteFile(os.Args[2], []byte(os.Args[3]), 0o644); err != nil {
+			panic(err)
+		}
+		return
+	}
 	if len(os.Args) > 2 && os.Args[1] == "absent" { // fails if a file exists
 		if _, err := os.Stat(os.Args[2]); err == nil {
 			fmt.Println(os.Args[2], "exists")
