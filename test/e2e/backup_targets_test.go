@@ -38,7 +38,7 @@ func TestBackupRemoteTargets(t *testing.T) {
 	}
 
 	must(t, os.WriteFile(file("data.raw"), data, 0o600))
-	argon("volume", "import", "data", file("data.raw"))
+	argon("volume", "import", "data", file("data.raw"), "--format", "raw")
 	add("sftp", sftp, "--save-key", file("sftp.key"), "--host-key", sftp.Spec.GetHostKey())
 	add("s3", s3, "--save-key", file("s3.key"), "--endpoint", s3.Spec.GetEndpoint(), "--object-lock", "1d")
 	for name, proxy := range map[string]*backendtest.Proxy{"sftp": sftp.Proxy, "s3": s3.Proxy} {

@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"bytes"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -37,7 +38,9 @@ func TestWebBackups(t *testing.T) {
 	files, image, target := t.TempDir(), filepath.Join(t.TempDir(), "data.raw"), t.TempDir()
 	must(t, os.Mkdir(filepath.Join(files, "etc"), 0o700))
 	must(t, os.WriteFile(filepath.Join(files, "etc", "motd"), []byte("hello"), 0o600))
-	run(t, "mkfs.ext4", "-q", "-d", files, image, "16M")
+	// With a bandwidth limit, this file keeps a job running until the test cancels it.
+	must(t, os.WriteFile(filepath.Join(files, "ballast"), bytes.Repeat([]byte{1}, 32<<20), 0o600))
+	run(t, "mkfs.ext4", "-q", "-d", files, image, "64M")
 	c := harness.Up(t, devcluster.Options{Servers: 1})
 	c.Argon(c.S(1), "volume", "import", "data", image)
 	runPlaywright(c, "backups", "ARGON_TEST_TARGET="+target)

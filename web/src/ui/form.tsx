@@ -20,6 +20,8 @@ function fieldsOf({ fields = {}, project, method }: Action, options: string[]): 
   };
 }
 
+const reveal = (element: Element | null) => void element?.scrollIntoView({ block: "nearest" });
+
 interface Outcome {
   busy?: string;
   error?: string;
@@ -135,7 +137,11 @@ export function Form({ action, onClose }: { action: Action; onClose?(): void }) 
           </button>
         </div>
       </div>
-      {result && <div class="stack result">{result}</div>}
+      {result && (
+        <div ref={reveal} class="stack result">
+          {result}
+        </div>
+      )}
     </form>
   );
 }
