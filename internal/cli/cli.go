@@ -119,7 +119,7 @@ several), or to a remote cluster after "argon login".`,
 		login.NewTokenCommand(sess), login.NewSessionCommand(sess), login.NewOIDCCommand(sess), events.NewAuditCommand(sess))
 	addGroup(root, "Demo and development", dev.NewDemoCommand(sess), dev.NewCommand(sess))
 	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(), helper.NewShimCommand(sess), helper.NewSetupCommand(sess))
-	root.AddCommand(helper.NewXenShimCommand(sess), helper.NewXenCleanupCommand(sess), helper.NewComposeCommand(sess))
+	root.AddCommand(helper.NewXenShimCommand(sess), helper.NewXenCleanupCommand(sess), helper.NewShareArchiveCommand(sess), helper.NewComposeCommand(sess))
 	root.SetFlagErrorFunc(command.FlagError)
 	root.SetUsageFunc(command.PrintUsage)
 	completion.SetUp(root)

@@ -230,3 +230,25 @@ func TestRestoreWithStaleInSyncSet(t *testing.T) {
 		}
 	}
 }
+
+// TestRecoveryEndsRestores recovers a catalog that was saved while a volume was being restored.
+func TestRecoveryEndsRestores(t *testing.T) {
+	t.Parallel()
+	s := newTestCluster(t).first()
+	m, file := newMirroredVolume(t, s, "restoring"), filepath.Join(t.TempDir(), "backup")
+	mustSucceed(t, errorOf(m.UpdateVolume(t.Context(), m.id, func(v *argonv1.Volume) error {
+		v.BackupJobId, v.Restore = "job", &argonv1.VolumeRestore{Blob: &argonv1.BackupBlob{SizeBytes: v.GetSizeBytes()}}
+		return nil
+	})))
+	s.backup(file)
+	s.down()
+	s.recover(file)
+	v, err := m.GetVolume(t.Context(), m.id)
+	if err != nil || v.GetRestore() != nil || v.GetBackupJobId() != "" || len(v.GetLostRanges()) != 1 || v.GetHistoryId() == 0 {
+		t.Errorf("volume = %v, %v; want it kept, with lost ranges and a new history", v, err)
+	}
+	m.promote(currentReplica)
+	if promoted, err := m.GetVolume(t.Context(), m.id); err != nil || promoted.GetHistoryId() == v.GetHistoryId() {
+		t.Errorf("volume = %v, %v; want a new history after a promotion", promoted, err)
+	}
+}

@@ -24,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 	"github.com/argon-cluster/argon/internal/control/ops/taskops"
 	"github.com/argon-cluster/argon/internal/control/subvolumes"
+	"github.com/argon-cluster/argon/internal/share"
 )
 
 // runMember runs the components of a cluster member, and stops them in dependency order. The agent
@@ -145,7 +146,7 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 		func(ctx context.Context) error { return s.member.Renewer.Run(ctx, m.view) },
 		s.member.WatchSuccession,
 		m.apps.Run,
-		backupjob.Runner{Parts: s.Parts(), Freezer: s.freezer}.Run,
+		backupjob.Runner{Parts: s.Parts(), Freezer: s.freezer, CephAccess: m.cephAccess}.Run,
 		func(ctx context.Context) error {
 			return app.ReleaseMountPoints(ctx, m.view, m.serverID, m.mounts, s.Log)
 		},
@@ -233,4 +234,8 @@ func (s *server) waitForCatalog(ctx context.Context, view *catalog.View) error {
 			return ctx.Err()
 		}
 	}
+}
+
+func (m *memberParts) cephAccess(ctx context.Context, st *catalog.State, mount share.Mount, hostname string) (*share.CephAccess, error) {
+	return app.PrepareCephMount(ctx, st, m.ceph, mount, hostname)
 }

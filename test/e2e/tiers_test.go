@@ -41,13 +41,15 @@ var longTier = []string{
 	// Container images.
 	"TestRegistry", "TestImageArchive", "TestMachineRunSeedsVolumes",
 	// Ceph's daemons need the whole host.
-	"TestCephVolumes", "TestStore", "TestCephServerLoss",
+	"TestCephVolumes", "TestStore", "TestCephServerLoss", "TestCephBackup",
 	// Shares with Debian guests as clients.
 	"TestFullShare", "TestShareSuites",
 	// Several rolling updates and restarts of an app.
 	"TestUpdateUnderLoad", "TestLiveness", "TestInitJob",
 	// Network options, with keepalived, ufw and firewalld.
 	"TestPortOptions", "TestOverlayMTU", "TestKeepalived", "TestHostFirewalls",
+	// Faults during a live restore.
+	"TestLiveRestoreKeepsWrites",
 	// Shares in Ceph.
 	"TestCephShare", "TestCephShareFailover", "TestCephShareSuites", "TestCephShareOnDebian",
 	// Several power cycles of a whole cluster.

@@ -46,7 +46,7 @@ func AddShares(ctx context.Context, st *catalog.State, ceph *cephclient.Clients,
 		if !shares.InCeph(st, mount.Name) {
 			continue
 		}
-		if mount.Ceph, err = prepareCephMount(ctx, st, ceph, *mount, shares.CephHostname(m)); err != nil {
+		if mount.Ceph, err = PrepareCephMount(ctx, st, ceph, *mount, shares.CephHostname(m)); err != nil {
 			return fmt.Errorf("mount share %s: %w", mount.Name, err)
 		}
 		to.StorageNetwork = fmt.Sprintf("/proc/%d/ns/net", os.Getpid())
@@ -88,8 +88,8 @@ func evictPredecessor(ctx context.Context, ceph *cephclient.Clients, stores map[
 	return nil
 }
 
-// prepareCephMount fetches a share's key.
-func prepareCephMount(ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m share.Mount, hostname string) (*share.CephAccess, error) {
+// PrepareCephMount fetches a share's key.
+func PrepareCephMount(ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m share.Mount, hostname string) (*share.CephAccess, error) {
 	ctx, cancel := context.WithTimeout(ctx, cephTimeout)
 	defer cancel()
 	g := shares.Named(st, m.Name)

@@ -328,7 +328,7 @@ func (r *Recovery) restoreCatalog(ctx context.Context, staged identity.Dir, c *a
 	if err := r.advanceGenerations(ctx, store); err != nil {
 		return err
 	}
-	if err := r.failRestoreJobs(ctx, store); err != nil {
+	if err := cmp.Or(r.failRestoreJobs(ctx, store), r.keepRestoredShares(ctx, store)); err != nil {
 		return err
 	}
 	if err := r.releaseUnfenced(ctx, store, own.GetMeta().GetId()); err != nil {
@@ -356,12 +356,7 @@ func (r *Recovery) Losses() []string {
 	if slices.ContainsFunc(byName(&r.State.Volumes), func(v *argonv1.Volume) bool { return len(v.GetReplicas()) > 1 }) {
 		lines = append(lines, "writes that a replica missed after this copy of the catalog was saved: it still counts as in sync, and may overwrite newer replicas. "+`Read "Stale replicas after a restore" in docs/how-to/disaster-recovery.md before you start this server`)
 	}
-	for _, v := range byName(&r.State.Volumes) {
-		if v.GetRestore() != nil {
-			lines = append(lines, fmt.Sprintf("volume %s: its restore from backup %s does not resume; if it had not finished, restore the backup again",
-				v.GetMeta().GetName(), v.GetRestore().GetBackupId()))
-		}
-	}
+	lines = append(lines, r.restoreLosses()...)
 	ownID := ""
 	if r.id != nil {
 		ownID = r.id.ServerID

@@ -71,6 +71,39 @@ func abortRestore(v *argonv1.Volume) {
 	}
 }
 
+// keepRestoredShares does for shares in CephFS what abortRestore does for volumes.
+func (r *Recovery) keepRestoredShares(ctx context.Context, store *catalog.Store) error {
+	for id, saved := range r.State.Apps.All() {
+		if saved.GetSubvolume().GetBackupJobId() == "" {
+			continue
+		}
+		_, err := store.Apps.Update(ctx, id, func(g *argonv1.App) error {
+			g.Subvolume.BackupJobId = ""
+			return nil
+		})
+		if err != nil {
+			return fmt.Errorf("end the restore of share %s: %w", saved.GetMeta().GetName(), err)
+		}
+	}
+	return nil
+}
+
+// restoreLosses describes the restores from backups that the recovery ends.
+func (r *Recovery) restoreLosses() (lines []string) {
+	const advice = ": its restore from a backup does not resume; if it had not finished, restore the backup again"
+	for _, v := range byName(&r.State.Volumes) {
+		if v.GetRestore() != nil {
+			lines = append(lines, "volume "+v.GetMeta().GetName()+advice)
+		}
+	}
+	for _, g := range byName(&r.State.Apps) {
+		if g.GetSubvolume().GetBackupJobId() != "" {
+			lines = append(lines, "share "+g.GetMeta().GetName()+advice)
+		}
+	}
+	return lines
+}
+
 // failRestoreJobs keeps restore jobs from running a second time, which could replace newer data.
 func (r *Recovery) failRestoreJobs(ctx context.Context, store *catalog.Store) error {
 	for id, saved := range r.State.BackupJobs.All() {

@@ -135,6 +135,9 @@ func (u uploader) previous(item *argonv1.BackupItem) *argonv1.BackupItem {
 }
 
 func (u uploader) upload(ctx context.Context, c *capture, images []*argonv1.Image) (items []*argonv1.BackupItem, err error) {
+	if c.files != "" {
+		return u.uploadFiles(ctx, c)
+	}
 	u.meter.set("finding changes", 0, 0)
 	var sources []repo.Source
 	var total int64

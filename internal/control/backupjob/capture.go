@@ -57,9 +57,11 @@ func (s snapshot) item() *argonv1.BackupItem {
 // capture is a subject at the instant of its backup.
 type capture struct {
 	backups.Workload
-	state       *catalog.State
-	checkpoint  *argonv1.Checkpoint // nil without memory
-	snapshots   []snapshot
+	state      *catalog.State
+	checkpoint *argonv1.Checkpoint // nil without memory
+	snapshots  []snapshot
+	// files is the name of the subvolume snapshot of a share in CephFS.
+	files       string
 	consistency consistency
 }
 
@@ -81,6 +83,9 @@ func (c *capture) complete() bool {
 // capture returns the snapshots of an earlier attempt if they are complete, and otherwise takes new ones.
 func (j *job) capture(ctx context.Context) (*capture, error) {
 	c, err := j.findCapture(ctx)
+	if err == nil && c.App.GetSubvolume() != nil {
+		return c, j.snapshotFiles(ctx, c)
+	}
 	if err != nil || c.complete() {
 		return c, err
 	}

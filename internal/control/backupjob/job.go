@@ -43,7 +43,8 @@ const (
 // job is one attempt to execute a job record.
 type job struct {
 	*ops.Parts
-	freezer *volumeops.Freezer
+	freezer    *volumeops.Freezer
+	cephAccess CephAccess
 	// spec is the record as it was assigned.
 	spec  *argonv1.BackupJob
 	id    string
@@ -60,7 +61,7 @@ type job struct {
 }
 
 func newJob(r Runner, spec *argonv1.BackupJob) *job {
-	return &job{Parts: r.Parts, freezer: r.Freezer, spec: spec, id: spec.GetMeta().GetId(), warnings: slices.Clone(spec.GetWarnings())}
+	return &job{Parts: r.Parts, freezer: r.Freezer, cephAccess: r.CephAccess, spec: spec, id: spec.GetMeta().GetId(), warnings: slices.Clone(spec.GetWarnings())}
 }
 
 // run executes the job and records its outcome, unless ctx ends first.

@@ -208,7 +208,7 @@ func checkDefinition(kind string, d *argonv1.BackupDefinition) error {
 		catalog.KindApp:     isApp && !record.IsShare(d.GetApp()) && record.ServerMount(d.GetApp().GetSpec().GetTemplate()) == nil,
 		backups.KindShare:   isApp && record.IsShare(d.GetApp()) && len(d.GetApp().GetSpec().GetVolumes()) == 1,
 	}[kind]
-	if !valid {
+	if !valid || d.GetApp().GetSubvolume() != nil && (kind != backups.KindShare || len(d.GetVolumes()) > 0) {
 		return ops.Errorf(ops.ReasonDamaged, "the backup does not define a valid %.20s", kind)
 	}
 	return nil
@@ -245,12 +245,19 @@ func (r *restorer) restore(ctx context.Context) error {
 	case r.entry().GetRestored():
 		return nil
 	}
+	steps := []func(context.Context) error{r.createDependencies, r.stage, r.dryRun, r.awaitStaged, r.commit}
+	if r.definition.GetApp().GetSubvolume() != nil {
+		steps = []func(context.Context) error{r.createDependencies, r.stageShare, r.extractFiles, r.commitShare}
+		if st, err = r.discardShare(ctx); err != nil {
+			return err
+		}
+	}
 	if _, err := backupops.Replaced(st, r.to, r.options); reasonOf(err) == ops.ReasonExists && r.spec.GetType() == record.JobRecover {
 		return errSkipped
 	} else if err != nil {
 		return err
 	}
-	for _, step := range []func(context.Context) error{r.createDependencies, r.stage, r.dryRun, r.awaitStaged, r.commit} {
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -268,11 +275,14 @@ func (r *restorer) dryRun(ctx context.Context) error {
 	return err
 }
 
-func (r *restorer) commit(ctx context.Context) error {
+func (r *restorer) commit(ctx context.Context) error { return r.applyPlan(ctx, r.markRestored) }
+
+// applyPlan creates or replaces the subject, and changes the job's record in the same transaction.
+func (r *restorer) applyPlan(ctx context.Context, change func(*argonv1.BackupJob)) error {
 	var p *plan
 	_, err := r.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		p = &plan{restorer: r, txn: txn}
-		return cmp.Or(p.build(st), r.edit(st, txn, r.markRestored))
+		return cmp.Or(p.build(st), r.edit(st, txn, change))
 	})
 	if err != nil || len(p.notes) == 0 {
 		return err

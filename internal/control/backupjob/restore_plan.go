@@ -246,6 +246,9 @@ func (p *plan) app(st *catalog.State) (err error) {
 			matchVolume(mount, v)
 		}
 	}
+	if err := p.subvolume(st, g); err != nil {
+		return err
+	}
 	p.adaptSpec(st, g.GetSpec().GetTemplate())
 	p.instanceAddresses(st, g)
 	return appops.PlanRestore(st, p.txn, p.old.App, g, p.Now())

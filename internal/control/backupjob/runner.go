@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/share"
 )
 
 // errCanceled and errReassigned are the reasons for which a running job stops early.
@@ -27,9 +28,13 @@ var (
 
 // Runner executes the jobs that are assigned to this server.
 type Runner struct {
-	Parts   *ops.Parts
-	Freezer *volumeops.Freezer
+	Parts      *ops.Parts
+	Freezer    *volumeops.Freezer
+	CephAccess CephAccess
 }
+
+// CephAccess returns the key and the addresses with which a client mounts a share in CephFS.
+type CephAccess func(ctx context.Context, st *catalog.State, m share.Mount, hostname string) (*share.CephAccess, error)
 
 func asServer(ctx context.Context, p *ops.Parts) context.Context {
 	return ops.WithCaller(ctx, ops.Caller{Kind: ops.Server, ID: p.ServerID})

@@ -206,21 +206,32 @@ func bestServer(st *catalog.State, j *argonv1.BackupJob, load map[string]int) (i
 	if w, err := Find(st, j.GetSubject()); err == nil && j.GetType() == record.JobBackup {
 		volumes = w.Data()
 	}
+	mounts := mayMountCephFS(st, j)
 	var best []int64
 	for s := range st.Servers.Values() {
 		if !mayRunJobs(st, s) {
 			continue
 		}
-		if score := append(suitability(s, volumes), -int64(load[s.GetMeta().GetId()])); slices.Compare(score, best) > 0 {
+		if score := append(suitability(s, volumes, mounts), -int64(load[s.GetMeta().GetId()])); slices.Compare(score, best) > 0 {
 			id, best = s.GetMeta().GetId(), score
 		}
 	}
 	return id
 }
 
+// mayMountCephFS reports whether a job backs up a share in CephFS, or may have to restore one.
+func mayMountCephFS(st *catalog.State, j *argonv1.BackupJob) bool {
+	w, _ := Find(st, j.GetSubject())
+	return w.App.GetSubvolume() != nil ||
+		slices.ContainsFunc(j.GetEntries(), func(e *argonv1.BackupJobEntry) bool { return e.GetSubject().GetKind() == KindShare })
+}
+
 // suitability rates a server for reading volumes. The most important criterion comes first.
-func suitability(s *argonv1.Server, volumes []*argonv1.Volume) []int64 {
+func suitability(s *argonv1.Server, volumes []*argonv1.Volume, mountsCephFS bool) []int64 {
 	var capable, available, secondary int64
+	if mountsCephFS && record.HasCapability(s, record.CapCephFSClient) {
+		capable++
+	}
 	if !s.GetWitness() {
 		available += 2
 	}

@@ -72,6 +72,9 @@ func Find(st *catalog.State, s *argonv1.BackupSubject) (w Workload, err error) {
 	case catalog.KindApp, KindShare:
 		if g := catalog.NamedIn(&st.Apps, s.GetProject(), s.GetName()); g != nil && record.AppNoun(g) == s.GetKind() && !isMount(g) {
 			w = Workload{Meta: g.GetMeta(), App: g, Volumes: appVolumes(st, g)}
+			if g.GetSubvolume() != nil { // The volume holds only the file server's list of NFS clients.
+				w.Volumes = nil
+			}
 		}
 	case catalog.KindVolume:
 		if v := catalog.NamedIn(&st.Volumes, s.GetProject(), s.GetName()); v != nil && isUserVolume(v) {
@@ -152,9 +155,6 @@ func (w Workload) Check() error {
 				ops.Resource{Kind: catalog.KindVolume, Name: v.GetMeta().GetName()}, LabelBackup, Exclude)
 		}
 	}
-	if w.App.GetSubvolume() != nil {
-		return ops.Errorf(ops.ReasonUnsuitable, "share %s is in CephFS, which backups do not support", w.Meta.GetName())
-	}
 	return nil
 }
 
@@ -182,7 +182,7 @@ func candidates(st *catalog.State) (list []candidate) {
 		}
 	}
 	for g := range st.Apps.Values() {
-		add(record.AppNoun(g), g, g.GetDesired() != removed && !isMount(g), appVolumes(st, g))
+		add(record.AppNoun(g), g, g.GetDesired() != removed && !isMount(g) && g.GetSubvolume().GetBackupJobId() == "", appVolumes(st, g))
 	}
 	for v := range st.Volumes.Values() {
 		add(catalog.KindVolume, v, isUserVolume(v) && !owned[v], nil)

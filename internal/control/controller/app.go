@@ -39,7 +39,10 @@ func (p *Planner) app(g *argonv1.App) {
 		}
 		return
 	}
-	if v := g.GetSubvolume(); v != nil && v.GetPath() == "" { // a file server needs its subvolume
+	if g.GetSubvolume() != nil && p.dropBackupLeftovers(g) {
+		return
+	}
+	if v := g.GetSubvolume(); v != nil && (v.GetPath() == "" || v.GetBackupJobId() != "") { // a file server needs its subvolume
 		p.updateAppStatus(g, nil, v.GetProblem())
 		return
 	}

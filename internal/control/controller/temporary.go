@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -69,4 +71,21 @@ func (p *Planner) backupJobEnded(id string) bool {
 // backupsDoneWith reports whether a snapshot was taken for a backup and is no longer needed.
 func (p *Planner) backupsDoneWith(s *argonv1.Snapshot) bool {
 	return p.backupJobEnded(s.GetBackupJobId()) || s.GetBackupTargetId() != "" && !p.st.BackupTargets.Has(s.GetBackupTargetId())
+}
+
+// dropBackupLeftovers removes the snapshots that ended backup jobs have taken of a share in CephFS, and
+// the share itself if its restore has failed. It reports whether it planned a change.
+func (p *Planner) dropBackupLeftovers(g *argonv1.App) bool {
+	next := proto.CloneOf(g)
+	for _, s := range next.GetSubvolume().GetSnapshots() {
+		s.Removing = s.GetRemoving() || p.backupJobEnded(s.GetBackupJobId())
+	}
+	if p.backupJobEnded(g.GetSubvolume().GetBackupJobId()) {
+		next.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED
+	}
+	if proto.Equal(g, next) {
+		return false
+	}
+	p.act(Action{Why: fmt.Sprintf("share %s: its backup job has ended", g.GetMeta().GetName()), Put: []proto.Message{next}})
+	return true
 }

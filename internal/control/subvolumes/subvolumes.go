@@ -135,8 +135,8 @@ func nextStep(st *catalog.State, g *argonv1.App) step {
 		return remove
 	case want.GetPath() == "":
 		return create(want)
-	case want.GetQuotaBytes() != want.GetSizeBytes():
-		return resize(want.GetSizeBytes())
+	case want.GetQuotaBytes() != desiredQuota(want):
+		return resize(desiredQuota(want))
 	}
 	// Removals come first, because a snapshot may fail for as long as there are too many.
 	if i := slices.IndexFunc(want.GetSnapshots(), (*argonv1.SubvolumeSnapshot).GetRemoving); i >= 0 {
@@ -150,6 +150,15 @@ func nextStep(st *catalog.State, g *argonv1.App) step {
 	return nil
 }
 
+// desiredQuota lifts the quota during a restore. Ceph enforces quotas with a delay, so the files in a
+// backup can exceed their share's size.
+func desiredQuota(v *argonv1.Subvolume) uint64 {
+	if v.GetBackupJobId() != "" {
+		return 1 << 50
+	}
+	return v.GetSizeBytes()
+}
+
 func create(want *argonv1.Subvolume) step {
 	return func(ctx context.Context, v cephfs.Subvolume) (_ func(*argonv1.Subvolume), err error) {
 		if want.GetSourceShareId() == "" {
@@ -160,12 +169,12 @@ func create(want *argonv1.Subvolume) step {
 		if err != nil {
 			return nil, err
 		}
-		if err := v.SetQuota(ctx, want.GetSizeBytes()); err != nil {
+		if err := v.SetQuota(ctx, desiredQuota(want)); err != nil {
 			return nil, err
 		}
 		path, err := v.Authorize(ctx)
 		return func(s *argonv1.Subvolume) {
-			s.Path, s.QuotaBytes, s.SourceShareId, s.SourceSnapshot = path, want.GetSizeBytes(), "", ""
+			s.Path, s.QuotaBytes, s.SourceShareId, s.SourceSnapshot = path, desiredQuota(want), "", ""
 		}, err
 	}
 }

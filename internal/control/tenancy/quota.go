@@ -101,7 +101,12 @@ func (u *Usage) addApp(st *catalog.State, g *argonv1.App) {
 	u.CPUs += max(cpus, concurrent*uint64(max(1, template.GetCpus())))
 	u.MemoryBytes += max(memory, concurrent*template.GetMemoryBytes())
 	u.IPs += total * bridgedNICs(st, template)
-	u.addStorage(g.GetSubvolume().GetSizeBytes(), uint64(1+len(g.GetSubvolume().GetSnapshots())))
+	u.addStorage(g.GetSubvolume().GetSizeBytes(), 1)
+	for _, s := range g.GetSubvolume().GetSnapshots() {
+		if s.GetBackupJobId() == "" {
+			u.addStorage(g.GetSubvolume().GetSizeBytes(), 1)
+		}
+	}
 	u.addStorage(template.GetContainer().GetWritableLayerBytes(), concurrent)
 	for _, want := range g.GetSpec().GetVolumes() {
 		for n := range uint32(total) {

@@ -44,6 +44,8 @@ func CheckShares(st *catalog.State, is ops.Resource, s *argonv1.MachineSpec, tak
 				Suggest(ops.Remedy(ops.ActionCreate, "share", use.GetName()))
 		case g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
 			return ops.Errorf(ops.ReasonBeingRemoved, "%s: share %s is being removed", is, use.GetName())
+		case g.GetSubvolume().GetBackupJobId() != "":
+			return ops.Errorf(ops.ReasonUnsuitable, "%s: share %s is still being restored from a backup", is, use.GetName())
 		case g.GetSubvolume() != nil && is.Kind != "machine" && shares.Settings(g).GetRootSquash():
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: share %s has root squash, which a direct mount of CephFS cannot enforce", is, use.GetName())
 		case !slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == network }):

@@ -40,8 +40,8 @@ func chooseStore(st *catalog.State, req *argonv1.CreateShareRequest) (string, er
 	return preferred.GetMeta().GetName(), nil
 }
 
-// planSubvolume returns the subvolume record of a new share in a Ceph store.
-func planSubvolume(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShareRequest, storeName string) (*argonv1.Subvolume, error) {
+// PlanSubvolume returns the subvolume record of a new share in a Ceph store.
+func PlanSubvolume(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShareRequest, storeName string) (*argonv1.Subvolume, error) {
 	name, size, store := req.GetName(), req.GetSpec().GetSizeBytes(), catalog.Named(&st.Stores, storeName)
 	switch {
 	case store == nil:
@@ -62,7 +62,7 @@ func planSubvolume(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShare
 	}
 	from := source.GetSubvolume()
 	switch s := findSnapshot(from, req.GetSnapshot()); {
-	case !s.GetTaken() || s.GetRemoving() || source.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
+	case !s.GetTaken() || s.GetRemoving() || s.GetBackupJobId() != "" || source.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
 		return nil, noSnapshot(req.GetSnapshotShare(), req.GetSnapshot())
 	case size != 0 && size < from.GetSizeBytes():
 		return nil, ops.Invalidf("share %s: a clone cannot be smaller than its source", name)
@@ -91,7 +91,7 @@ func (s Shares) changeSubvolume(ctx context.Context, name string, edit func(*cat
 		if err != nil {
 			return err
 		}
-		if g.GetSubvolume().GetPath() == "" {
+		if g.GetSubvolume().GetPath() == "" || g.GetSubvolume().GetBackupJobId() != "" {
 			return ops.Errorf(ops.ReasonUnsuitable, "share %s is still being created", name)
 		}
 		g = proto.CloneOf(g)

@@ -60,7 +60,7 @@ func (s Shares) planCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.Cre
 		v, err = s.planVolume(st, txn, req)
 		spec.SizeBytes, spec.Replicas = max(spec.GetSizeBytes(), v.GetSizeBytes()), v.GetDesiredReplicas()
 	} else {
-		subvolume, err = planSubvolume(st, txn, req, store)
+		subvolume, err = PlanSubvolume(st, txn, req, store)
 	}
 	if err != nil {
 		return err

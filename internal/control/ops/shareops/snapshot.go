@@ -36,6 +36,21 @@ func (s Shares) CreateShareSnapshot(ctx context.Context, req *argonv1.CreateShar
 	return &argonv1.CreateShareSnapshotResponse{Share: v}, nil
 }
 
+// SnapshotForBackup snapshots a share in a Ceph store, and removes the job's earlier snapshots. The
+// controller removes the new snapshot when the job ends.
+func (s Shares) SnapshotForBackup(ctx context.Context, name, snapshot, jobID string) error {
+	return s.changeSubvolume(ctx, name, func(_ *catalog.State, g *argonv1.App) error {
+		for _, old := range g.GetSubvolume().GetSnapshots() {
+			old.Removing = old.GetRemoving() || old.GetBackupJobId() == jobID
+		}
+		err := addSnapshot(g, snapshot)
+		if err == nil {
+			findSnapshot(g.GetSubvolume(), snapshot).BackupJobId = jobID
+		}
+		return err
+	}, func(v *argonv1.Subvolume) bool { return findSnapshot(v, snapshot).GetTaken() })
+}
+
 func addSnapshot(g *argonv1.App, name string) error {
 	v := g.GetSubvolume()
 	switch {
@@ -70,7 +85,7 @@ func (s Shares) RemoveShareSnapshot(ctx context.Context, req *argonv1.RemoveShar
 
 func markRemoved(st *catalog.State, g *argonv1.App, name string) error {
 	snapshot := findSnapshot(g.GetSubvolume(), name)
-	if snapshot == nil {
+	if snapshot == nil || snapshot.GetBackupJobId() != "" {
 		return noSnapshot(g.GetMeta().GetName(), name)
 	}
 	snapshot.Removing = true

@@ -29,8 +29,11 @@ func View(st *catalog.State, g *argonv1.App) *argonv1.ShareView {
 	if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 		v.Problem = cmp.Or(v.GetProblem(), "the share is being removed")
 	}
+	if g.GetSubvolume().GetBackupJobId() != "" {
+		v.Problem = cmp.Or(v.GetProblem(), "the share is being restored from a backup")
+	}
 	for _, s := range g.GetSubvolume().GetSnapshots() {
-		if s.GetTaken() && !s.GetRemoving() {
+		if s.GetTaken() && !s.GetRemoving() && s.GetBackupJobId() == "" {
 			v.Snapshots = append(v.Snapshots, s.GetName())
 		}
 	}

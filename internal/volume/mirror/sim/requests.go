@@ -2,13 +2,16 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
@@ -27,8 +30,9 @@ const (
 
 // savedSnapshot holds a snapshot's contents at the time it became ready.
 type savedSnapshot struct {
-	content []byte // nil if no replica could be read
-	read    opID
+	content    []byte // nil if no replica could be read
+	read       opID
+	generation uint64
 }
 
 // randomRequest issues one random operator request and schedules the next.
@@ -218,22 +222,56 @@ func (w *world) compareSnapshot(s *argonv1.Snapshot) {
 			return
 		}
 		if k.content == nil {
-			k.content = b
+			k.content, k.generation = b, s.GetGeneration()
 		}
 		if i := firstDifference(k.content, b); i >= 0 || len(b) != len(k.content) {
 			w.fail("snapshot %d on %s has changed: sector %d differs", s.GetId(), srv.name, i/volume.SectorSize)
 			return
 		}
+		if err := w.checkStamps(srv, s.GetId()); err != nil {
+			w.fail("snapshot %d on %s: %w", s.GetId(), srv.name, err)
+		}
 	}
 }
 
-// snapshot returns the contents of a snapshot on the server.
-func (s *server) snapshot(id uint32, size uint64) ([]byte, error) {
+// checkStamps checks what an incremental backup relies on: a replica reports every region in which a
+// snapshot differs from an earlier one, even a deleted one, and every region that is not all zeros.
+func (w *world) checkStamps(srv *server, id uint32) error {
+	view, err := srv.openSnapshot(id)
+	if err != nil {
+		return err
+	}
+	defer view.Close()
+	content := w.kept[id].content
+	size := int64(len(content))
+	for earlier := range id {
+		bits, old := make([]byte, size/grain/8+1), make([]byte, size)
+		if k := w.kept[earlier]; k == nil || k.content == nil {
+			err = view.HasData(0, size, grain, bits)
+		} else {
+			copy(old, k.content)
+			err = view.Changed(k.generation, 0, size, grain, bits)
+		}
+		for r := range volume.SplitRanges([]volume.Range{{End: size}}, grain) {
+			if i := r.Start / grain; err != nil || bits[i/8]&(1<<(i%8)) == 0 && !bytes.Equal(old[r.Start:r.End], content[r.Start:r.End]) {
+				return cmp.Or(err, fmt.Errorf("region %d has changed since snapshot %d, but is not reported", i, earlier))
+			}
+		}
+	}
+	return nil
+}
+
+func (s *server) openSnapshot(id uint32) (*layer.View, error) {
 	r, err := s.store.Get(volumeID, uint32(s.number))
 	if err != nil {
 		return nil, err
 	}
-	view, err := r.OpenSnapshot(id)
+	return r.OpenSnapshot(id)
+}
+
+// snapshot returns the contents of a snapshot on the server.
+func (s *server) snapshot(id uint32, size uint64) ([]byte, error) {
+	view, err := s.openSnapshot(id)
 	if err != nil {
 		return nil, err
 	}
