@@ -100,3 +100,18 @@ func TestComposeKeepsData(t *testing.T) {
 	a.expect("{kind: volume, name: data}", "delete -f -", 0, "volume data is kept, because it holds data")
 	a.expect("{kind: volume, name: data, external: true}", "delete -f - --volumes --yes", 0, "nothing to remove")
 }
+
+func TestComposeDeleteKeepsExternalResources(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.expect(shopProject("configs: [motd]"), applyStdin, 0, "volume shop-data: create")
+	const project = `
+name: shop
+services: {web: {image: app}}
+volumes: {data: {external: true, name: shop_data}, absent: {external: true}}
+networks: {default: {external: true, name: shop_default}}
+configs: {motd: {external: true, name: shop-motd-config}}`
+	if got := a.argon(project, "delete", "-f", "-", "--volumes", "--dry-run"); got != "app shop-db: remove\napp shop-web: remove\n" {
+		t.Errorf("want only the apps to be removed, got:\n%s", got)
+	}
+}

@@ -17,7 +17,6 @@ import (
 	"gopkg.in/yaml.v3"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/apply"
 )
 
 // Options selects a Compose project, like the global flags of "docker compose".
@@ -57,16 +56,6 @@ func DefaultFiles(dir string) (paths []string) {
 		paths = append(paths, filepath.Join(dir, names[i]))
 	}
 	return paths
-}
-
-// Selector returns the labels that select the resources of a project. Unlike [Convert], it succeeds
-// even if the project cannot run, or if the files that its services refer to are gone.
-func Selector(ctx context.Context, o Options) (map[string]string, error) {
-	project, _, err := load(ctx, o, skipServiceFiles)
-	if err != nil {
-		return nil, err
-	}
-	return map[string]string{apply.ComposeProjectLabel: project.Name}, nil
 }
 
 func skipServiceFiles(l *loader.Options) { l.SkipResolveEnvironment, l.SkipResolveLabels = true, true }

@@ -189,11 +189,15 @@ func (c *converter) addVolume(st storage) {
 	c.add(st.origin, v, apply.Directives{External: st.external})
 }
 
+// shareSuffix is needed because shares and apps use one set of names, but Compose's volumes and services
+// do not.
+const shareSuffix = "-share"
+
 // addShare adds the document of a share, and returns the share's name.
 func (c *converter) addShare(st storage, mounts []mount) string {
 	share := &argonv1.CreateShareRequest{Name: st.name}
 	if !st.external {
-		share.Name += "-share" // Shares and apps use one set of names, but Compose's volumes and services do not.
+		share.Name += shareSuffix
 		share.Labels = c.storageLabels(st)
 		share.Spec = &argonv1.ShareSpec{
 			SizeBytes: uint64(cmp.Or(st.Size, c.defaults.VolumeSize)), Replicas: st.Replicas, Store: st.Store,

@@ -54,7 +54,9 @@ kept. Removing data or a machine requires confirmation.`,
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		files, project, err := from.read(sess)
 		if project != nil {
-			selector, err = compose.Selector(ctx, *project)
+			var exempt []*argonv1.ManifestFile
+			selector, exempt, err = compose.DeletionScope(ctx, *project)
+			files = append(files, exempt...)
 		}
 		if err != nil {
 			return err
