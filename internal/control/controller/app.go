@@ -73,6 +73,10 @@ func (p *Planner) service(g *argonv1.App, instances map[uint32]*argonv1.Machine)
 		}
 	}
 	if what := apps.UpdateWaitsFor(p.st, g); what != "" && g.GetUpdating() && g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		if apps.StartsFirst(g.GetSpec()) && slices.ContainsFunc(current, func(m *argonv1.Machine) bool { return !apps.Serving(m) }) {
+			delete(instances, apps.SurgeNumber(g.GetSpec())) // The surge instance is substituting for a regular one.
+		}
+		p.removeSurplus(instances)
 		p.recordWait(g, what)
 		return
 	}
@@ -81,15 +85,20 @@ func (p *Planner) service(g *argonv1.App, instances map[uint32]*argonv1.Machine)
 		delete(instances, apps.SurgeNumber(g.GetSpec()))
 		watched = append(slices.Clone(current), surge.instance)
 	}
+	p.removeSurplus(instances)
+	if p.handleFailedUpdate(g, watched, problem) {
+		return
+	}
+	p.updateAppStatus(g, current, cmp.Or(problem, surge.problem, p.update(g, current, surge.pending)))
+}
+
+// removeSurplus removes instances once their connections have drained.
+func (p *Planner) removeSurplus(instances map[uint32]*argonv1.Machine) {
 	for _, number := range slices.Sorted(maps.Keys(instances)) {
 		if m := instances[number]; p.drainConnections(m) {
 			p.removeInstance(m)
 		}
 	}
-	if p.handleFailedUpdate(g, watched, problem) {
-		return
-	}
-	p.updateAppStatus(g, current, cmp.Or(problem, surge.problem, p.update(g, current, surge.pending)))
 }
 
 // waitsForDependencies reports whether an app must not start yet, and records the reason. An app has

@@ -37,3 +37,28 @@ func TestUpdateAwaitsChangedJob(t *testing.T) {
 		expect(2, true, true)
 	}
 }
+
+func TestScaleDownDoesNotAwaitJob(t *testing.T) {
+	g, job := webApp(), jobApp(&argonv1.Job{Tasks: 1})
+	g.Spec.Instances, job.Meta = 3, meta("migrate")
+	g.Spec.DependsOn = []*argonv1.AppDependency{{App: "migrate", Condition: argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED}}
+	r := newAppCluster(t, g, "a", "b")
+	r.Apps.Put("migrate", job)
+	r.settle()
+	for _, id := range []string{"migrate", "g"} {
+		next := proto.CloneOf(r.Apps.Get(id))
+		next.Revision, next.Updating, next.Spec.Template.Container.User = next.GetRevision()+1, true, "new"
+		next.Spec.Instances = min(next.Spec.Instances, 1)
+		r.Apps.Put(id, next)
+	}
+	r.endlessTasks = true
+	r.settle()
+	if r.Apps.Get("g").GetWaitingFor() == "" {
+		t.Error("the update does not wait for the job")
+	}
+	for name, want := range map[string]bool{"web-1": true, "web-2": false, "web-3": false} {
+		if got := record.ToRun(catalog.Named(&r.Machines, name)); got != want {
+			t.Errorf("%s runs: %v, want %v", name, got, want)
+		}
+	}
+}
