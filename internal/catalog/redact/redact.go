@@ -67,6 +67,8 @@ func workload(m proto.Message) {
 			m.Environment[i] = name + "=" + placeholder
 		}
 		m.Command, m.Arguments = arguments(m.GetCommand(), 1), arguments(m.GetArguments(), 0)
+	case *argonv1.BackupHooks:
+		m.Before, m.After = arguments(m.GetBefore(), 0), arguments(m.GetAfter(), 0)
 	case *argonv1.HealthCheck:
 		m.Command = arguments(m.GetCommand(), 0) // the first word may be a whole shell command
 		m.HttpPath, _, _ = strings.Cut(m.GetHttpPath(), "?")

@@ -425,6 +425,7 @@ var Details = []output.Column[*argonv1.AppView]{
 		}
 		return output.Plain(strings.Join(list, "; "))
 	}},
+	output.Text("schedule", formatSchedule),
 	{Name: "next run", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetNextRun())) }},
 	{Name: "last run", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetApp().GetRunStarted())) }},
 	{Name: "ended", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetApp().GetRunEnded())) }},
@@ -450,6 +451,7 @@ var Details = []output.Column[*argonv1.AppView]{
 		return output.Plain("auto (stay with a local volume, otherwise restart)")
 	}},
 	{Name: "health check", Value: healthCell},
+	output.Text("backup hooks", formatHooks),
 	{Name: "depends on", Value: dependenciesCell},
 	{Name: "update order", Value: updateOrderCell},
 	{Name: "on update failure", Value: func(v *argonv1.AppView) output.Cell {

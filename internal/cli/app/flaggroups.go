@@ -15,6 +15,7 @@ var flagGroups = []command.FlagGroup{
 	{Title: "Messaging", Flags: []string{"messaging-group", "allow-messaging", "deny-messaging"}},
 	{Title: "Resource limits", Flags: []string{"cpus", "cpu-cap", "cpu-weight", "memory", "pids-limit", "writable-layer", "network-rate"}},
 	{Title: "Health checks and updates", Flags: []string{"health", "health-interval", "health-timeout", "health-retries", "health-start-period", "health-start-interval", "health-restart", "update-order", "min-available", "update-deadline", "on-update-failure"}},
+	{Title: "Backup hooks", Flags: []string{"backup-before", "backup-after", "backup-timeout"}},
 	{Title: "Jobs", Flags: []string{"job", "tasks", "parallel", "retries", "task-timeout", "schedule", "time-zone", "replace"}},
 	{Title: "Lifecycle and labels", Flags: []string{"depends-on", "remove-depends-on", "stop-timeout", "deletion-protection", "label"}},
 }

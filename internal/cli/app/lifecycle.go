@@ -21,18 +21,20 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
-// lifecycleFlags holds the flags for the health check, the update order and dependencies.
+// lifecycleFlags holds the flags for the health check, the update order, dependencies and backup hooks.
 type lifecycleFlags struct {
 	probe, updateOrder                            string
 	interval, timeout, startPeriod, startInterval time.Duration
 	retries                                       uint32
 	restart                                       bool
 	dependsOn                                     []string
+	hooks                                         hookFlags
 }
 
 const probeSyntax = "http:PORT/PATH, tcp:PORT, run:SHELL_COMMAND, exec:COMMAND, image or none"
 
 func (l *lifecycleFlags) add(sess *session.Session, cmd *cobra.Command) {
+	l.hooks.add(cmd)
 	f := cmd.Flags()
 	f.StringVar(&l.probe, "health", "", "health check `PROBE` for each instance: "+probeSyntax+" (default: the image's HEALTHCHECK)")
 	f.DurationVar(&l.interval, "health-interval", 0, "time between health probes (default: the image's, or 5s)")
@@ -61,6 +63,7 @@ func (l *lifecycleFlags) read(given func(string) bool, s *argonv1.AppSpec) (err 
 		}
 	}
 	s.DependsOn = cliflag.AddEntries(s.GetDependsOn(), dependencies, (*argonv1.AppDependency).GetApp)
+	l.hooks.read(given, s)
 	return l.readHealth(given, s.GetTemplate().GetContainer())
 }
 
@@ -106,7 +109,7 @@ func parseProbe(text string) (*argonv1.HealthCheck, error) {
 	case text == "" || text == "image" || text == "none":
 		return &argonv1.HealthCheck{Disabled: text == "none"}, nil
 	case kind == "run" && rest != "":
-		h.Command = []string{"/bin/sh", "-c", rest}
+		h.Command = shellCommand(rest)
 	case kind == "exec" && strings.HasPrefix(rest, "["):
 		if err := json.Unmarshal([]byte(rest), &h.Command); err != nil {
 			return nil, fmt.Errorf("invalid --health %q (want a JSON array of strings): %w", text, err)
@@ -166,6 +169,14 @@ func healthCell(v *argonv1.AppView) output.Cell {
 		text += ", no restart"
 	}
 	return output.Plain(text)
+}
+
+func formatSchedule(v *argonv1.AppView) string {
+	job := v.GetApp().GetSpec().GetJob()
+	if job.GetSchedule() == "" {
+		return ""
+	}
+	return fmt.Sprintf("%s (%s)", job.GetSchedule(), cmp.Or(job.GetTimeZone(), "UTC"))
 }
 
 func updateOrderCell(v *argonv1.AppView) output.Cell {

@@ -24,7 +24,6 @@ func configDetails(i *argonv1.Image) (columns []output.Column[*argonv1.Image]) {
 	for _, key := range slices.Sorted(maps.Keys(c.GetLabels())) {
 		labels = append(labels, key+"="+c.GetLabels()[key])
 	}
-	add("tags", quoteWords(i.GetTags()...))
 	add("source digest", i.GetSourceDigest())
 	add("entrypoint", quoteWords(c.GetEntrypoint()...))
 	add("command", quoteWords(c.GetCommand()...))

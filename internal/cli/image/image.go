@@ -251,6 +251,7 @@ func imageColumns(sess *session.Session) []output.Column[*argonv1.Image] {
 			return output.Number(ready)
 		}},
 		{Name: "sha256", Value: func(i image) output.Cell { return output.Plain(i.GetSha256()[:min(len(i.GetSha256()), 12)]) }},
+		output.Text("tags", func(i image) string { return strings.Join(i.GetTags(), ",") }),
 		{Name: "source", Value: func(i image) output.Cell { return output.Plain(i.GetSource()) }},
 		{Name: "age", Value: func(i image) output.Cell { return output.Plain(output.Age(sess.Now(), i.GetMeta().GetCreated())) }},
 	}

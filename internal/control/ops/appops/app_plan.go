@@ -45,7 +45,7 @@ func planApp(st *catalog.State, g *argonv1.App) error {
 	if g.Spec.Template.Container == nil {
 		g.Spec.Template.Container = &argonv1.Container{}
 	}
-	for _, step := range []func(*catalog.State, *argonv1.App) error{machineops.RejectMachineSettings, checkUpdatePolicy, checkDependencies, appBus, checkUpdateOrder, checkJoinConsent, checkGroupMembers, resolveAppImage, checkInstanceSettings, resolveAppNetworks, checkAppVolumes, CheckAppContainer, resolveAppSecrets, checkAppShares, checkAppFits} {
+	for _, step := range []func(*catalog.State, *argonv1.App) error{machineops.RejectMachineSettings, checkUpdatePolicy, checkDependencies, appBus, checkUpdateOrder, checkBackupHooks, checkJoinConsent, checkGroupMembers, resolveAppImage, checkInstanceSettings, resolveAppNetworks, checkAppVolumes, CheckAppContainer, resolveAppSecrets, checkAppShares, checkAppFits} {
 		if err := step(st, g); err != nil {
 			return asAppError(g, err)
 		}

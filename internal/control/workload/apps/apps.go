@@ -327,7 +327,7 @@ func SameInstances(a, b *argonv1.AppSpec) bool {
 		s.Instances, s.Everywhere, s.AllowMessaging = 0, false, nil
 		s.Zone, s.ServerLabels, s.MinAvailable = "", nil, 0
 		s.UpdateDeadline, s.OnUpdateFailure = nil, argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED
-		s.UpdateOrder, s.DependsOn = argonv1.UpdateOrder_UPDATE_ORDER_UNSPECIFIED, nil
+		s.UpdateOrder, s.DependsOn, s.BackupHooks = argonv1.UpdateOrder_UPDATE_ORDER_UNSPECIFIED, nil, nil
 		for _, v := range s.GetVolumes() {
 			v.SizeBytes, v.Replicas = 0, 0 // Both can change while the volume is mounted.
 		}
