@@ -113,3 +113,24 @@ groups:
           severity: warning
         annotations:
           summary: "The server is almost out of memory."
+      - alert: ArgonBackupFailed
+        expr: argon_backup_last_failed == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A policy's last backup of a subject failed."
+      - alert: ArgonBackupStale
+        expr: time() - (argon_backup_last_success_timestamp_seconds > 0) > 36 * 3600
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last successful backup is more than 36 hours old. This limit suits a daily schedule."
+      - alert: ArgonBackupDamaged
+        expr: argon_backup_target_damaged_backups > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Verification has found missing or damaged chunks."

@@ -172,7 +172,7 @@ func (s *server) runCephNode(ctx context.Context, m *memberParts) error {
 // lead runs the leader-only loops.
 func (s *server) lead(ctx context.Context, m *memberParts) error {
 	links := &redundancy.Watcher{ServerID: s.member.ID(), State: m.view.State, Probe: s.member.Paths.Probe, Emit: m.events.Put}
-	defer s.metrics.RegisterLeader(func() int { return len(clusterops.Warnings(ctx, s.Parts())) }, links.Unreachable)()
+	defer s.metrics.RegisterLeader(m.view.State, func() int { return len(clusterops.Warnings(ctx, s.Parts())) }, links.Unreachable)()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return links.Run(ctx) })
 	reports := &cephstore.LossReports{}

@@ -19,6 +19,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	dto "github.com/prometheus/client_model/go"
+
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // scrapeTimeout bounds the duration of one scrape.
@@ -76,9 +78,10 @@ func (s *Server) Planned(took time.Duration) { s.plan.Observe(took.Seconds()) }
 func (s *Server) Add(extra ...prometheus.Collector) { s.registry.MustRegister(extra...) }
 
 // RegisterLeader exports the metrics that only the leader has, until end is called: the number of
-// warnings that `argon status` shows, and the number of unreachable servers on each network.
-func (s *Server) RegisterLeader(warnings func() int, unreachable func() map[string]int) (end func()) {
-	c := &leader{warnings, unreachable}
+// warnings that `argon status` shows, the number of unreachable servers on each network, and the state
+// of backups.
+func (s *Server) RegisterLeader(state func() *catalog.State, warnings func() int, unreachable func() map[string]int) (end func()) {
+	c := &leader{state, warnings, unreachable}
 	s.registry.MustRegister(c)
 	return func() { s.registry.Unregister(c) }
 }
@@ -90,6 +93,7 @@ var (
 
 // leader is the collector of RegisterLeader.
 type leader struct {
+	state       func() *catalog.State
 	warnings    func() int
 	unreachable func() map[string]int
 }
@@ -98,11 +102,15 @@ type leader struct {
 func (l *leader) Describe(out chan<- *prometheus.Desc) {
 	out <- clusterWarnings
 	out <- failedLinks
+	for _, d := range backupDescs {
+		out <- d
+	}
 }
 
 // Collect implements prometheus.Collector.
 func (l *leader) Collect(out chan<- prometheus.Metric) {
 	out <- gauge(clusterWarnings, l.warnings())
+	collectBackups(out, l.state())
 	for network, servers := range l.unreachable() {
 		out <- gauge(failedLinks, servers, network)
 	}

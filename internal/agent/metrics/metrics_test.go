@@ -77,7 +77,7 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 	s.Add(Spoofing{ServerID: "S", State: router.Relink, Read: func() (map[string]uint64, error) {
 		return map[string]uint64{layout.TapName("R", mac): 6}, nil
 	}})
-	t.Cleanup(s.RegisterLeader(func() int { return 4 }, func() map[string]int { return map[string]int{"data": 2} }))
+	t.Cleanup(s.RegisterLeader(backupState, func() int { return 4 }, func() map[string]int { return map[string]int{"data": 2} }))
 	return s, served, st
 }
 
@@ -169,7 +169,7 @@ func TestExportedMetrics(t *testing.T) {
 func TestLeaderMetrics(t *testing.T) {
 	s := New("v1", slog.New(slog.DiscardHandler))
 	for range 2 {
-		end := s.RegisterLeader(func() int { return 0 }, func() map[string]int { return nil })
+		end := s.RegisterLeader(backupState, func() int { return 0 }, func() map[string]int { return nil })
 		wantLines(t, scrape(t, s, false), true, "argon_cluster_warnings 0")
 		end()
 		wantLines(t, scrape(t, s, false), false, "argon_cluster_warnings 0")
