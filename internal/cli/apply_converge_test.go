@@ -3,10 +3,12 @@ package cli
 import (
 	"fmt"
 	"io"
+	"strings"
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	applycmd "github.com/argon-cluster/argon/internal/cli/apply"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
@@ -30,10 +32,16 @@ const applyFixtures = `
 // applyTester applies documents through the real API.
 type applyTester struct {
 	*apiServer
-	client *client.Client
+	repository string
+	client     *client.Client
 	// fixtures is the state of the catalog when it contains only the test fixtures.
 	fixtures *catalog.State
 }
+
+// sampleRepository is a placeholder that applyTwice replaces with the directory of the backup target "nas".
+const sampleRepository = "/REPOSITORY"
+
+var sampleKey = repo.Key{1}.Encode()
 
 func newApplyTester(t *testing.T) *applyTester {
 	a := &applyTester{apiServer: startAPIServer(t)}
@@ -44,6 +52,8 @@ func newApplyTester(t *testing.T) *applyTester {
 	a.client, err = client.Dial(client.Options{Socket: client.SocketPath(a.dir)})
 	a.must(err)
 	t.Cleanup(a.client.Close)
+	a.repository = t.TempDir()
+	a.must(a.applyTwice("{kind: backup-target, name: nas, recoveryKey: " + sampleKey + ", spec: {url: " + sampleRepository + "}}"))
 	a.fixtures = a.state()
 	return a
 }
@@ -51,6 +61,7 @@ func newApplyTester(t *testing.T) *applyTester {
 // applyTwice applies a document, and fails the test unless a second apply would do nothing. It
 // returns the error if the document is rejected.
 func (a *applyTester) applyTwice(text string) error {
+	text = strings.ReplaceAll(text, sampleRepository, a.repository)
 	ctx, req := a.t.Context(), &argonv1.PlanApplyRequest{Files: manifest(text)}
 	plan, err := client.Call(ctx, a.client.Resources.PlanApply, req)
 	if err != nil || len(plan.GetSteps()) == 0 {

@@ -66,8 +66,8 @@ func TestGetRoundTrip(t *testing.T) {
 				}
 			}
 			a.reset(a.fixtures)
-			if strings.Contains(base, "webhookUrl") {
-				continue // The URL is a credential, and is not exported.
+			if strings.Contains(base, "webhookUrl") || strings.Contains(base, "recoveryKey") {
+				continue // The field is a credential, and is not exported.
 			}
 			if err := a.applyTwice(exported); err != nil {
 				t.Errorf("%s\ndoes not recreate the resource: %v", exported, err)

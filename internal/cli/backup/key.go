@@ -14,6 +14,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
@@ -21,6 +22,24 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
 )
+
+func keygenCommand(sess *session.Session) *cobra.Command {
+	return &cobra.Command{
+		Use: "keygen FILE", Short: "Write a new recovery key to a file",
+		Long:    "Generates a recovery key for a target that \"argon apply\" creates. The file must\nnot exist. The command needs no cluster.",
+		Example: "  argon backup target keygen offsite.key",
+		Args:    command.Takes("FILE"),
+		RunE: func(_ *cobra.Command, args []string) error {
+			if err := saveKey(args[0], repo.NewKey().Encode()); err != nil {
+				return fmt.Errorf("save the recovery key: %w", err)
+			}
+			fmt.Fprintf(sess.Out, keySaved, args[0])
+			return nil
+		},
+	}
+}
+
+const keySaved = "recovery key saved to %s: keep a copy outside the cluster\n"
 
 // keyFlags holds the flags that determine the recovery key of a new target.
 type keyFlags struct {

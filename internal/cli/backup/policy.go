@@ -242,7 +242,7 @@ func formatRetention(keep *argonv1.BackupRetention) string {
 
 func listPolicies(ctx context.Context, c *client.Client, req *argonv1.ListBackupPoliciesRequest) (policies []policy, uncovered []*argonv1.BackupSubject, err error) {
 	policies, err = query.Collect(client.All(ctx, c.Backups.ListBackupPolicies, req, func(res *argonv1.ListBackupPoliciesResponse) []policy {
-		uncovered = res.GetUncovered()
+		uncovered = append(uncovered, res.GetUncovered()...)
 		return res.GetPolicies()
 	}))
 	return policies, uncovered, err

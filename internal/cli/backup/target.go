@@ -25,7 +25,7 @@ import (
 func targetCommand(sess *session.Session) *cobra.Command {
 	return command.Group("target", "Manage the repositories that store backups",
 		"  argon backup target add nas /mnt/nas/argon --save-key nas.key\n  argon backup target ls",
-		targetAddCommand(sess), targetListCommand(sess), targetShowCommand(sess), targetSetCommand(sess), targetRemoveCommand(sess))
+		targetAddCommand(sess), targetListCommand(sess), targetShowCommand(sess), targetSetCommand(sess), targetRemoveCommand(sess), keygenCommand(sess))
 }
 
 func targetAddCommand(sess *session.Session) *cobra.Command {
@@ -62,7 +62,7 @@ For a new repository, the command shows a new key, or writes it to a file with
 			return err
 		}
 		if key.saveTo != "" {
-			fmt.Fprintf(sess.Err, "recovery key saved to %s: keep a copy outside the cluster\n", key.saveTo)
+			fmt.Fprintf(sess.Err, keySaved, key.saveTo)
 		}
 		warn(sess, res.GetWarnings())
 		return output.PrintOne(sess.Out, *f, res.GetTarget(), targetColumns)

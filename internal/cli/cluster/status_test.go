@@ -72,3 +72,10 @@ func TestStatusFitsTheScreen(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusBackups(t *testing.T) {
+	s := &argonv1.StatusResponse{WithoutBackup: []string{"app/a", "app/b", "app/c", "app/d"}, WithoutBackupTotal: 30}
+	if got, want := statusBackups(s), "no policy covers app/a, app/b, app/c and 27 more (see `argon backup policy ls`)"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

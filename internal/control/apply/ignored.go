@@ -23,6 +23,10 @@ func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 			fields = p.volumeCreationFields(d.Request.(*argonv1.CreateVolumeRequest))
 		case *argonv1.CreateMachineRequest:
 			fields = p.machineCreationFields(have, d.Request.(*argonv1.CreateMachineRequest))
+		case *argonv1.CreateBackupTargetRequest: // readBackupAccess leaves only the names of missing secrets.
+			if want := d.Request.(*argonv1.CreateBackupTargetRequest); want.GetCredentialsSecret()+want.GetRecoveryKeySecret() != "" {
+				warnings = append(warnings, fmt.Sprintf("%s names a secret that does not exist, so the stored value is kept", d))
+			}
 		}
 		if len(fields.different) > 0 {
 			warnings = append(warnings, fmt.Sprintf("%s exists, so changes to these creation-only fields are not applied: %s", d, strings.Join(fields.different, ", ")))

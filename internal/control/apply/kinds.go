@@ -207,6 +207,24 @@ var kinds = []kind{
 		write:      writeNotifier,
 		remove:     removeNotifier,
 	},
+	{
+		record:     catalog.KindBackupTarget,
+		request:    &argonv1.CreateBackupTargetRequest{},
+		changeable: []string{"spec", "credentials"},
+		createOnly: []string{"credentials_secret", "recovery_key_secret", "existing"},
+		defaulted:  []string{"credentials", "spec.max_jobs", "spec.verify_schedule", "spec.prune_schedule"},
+		read:       (*State).readBackupTargets,
+		write:      writeBackupTarget,
+	},
+	{
+		record:     catalog.KindBackupPolicy,
+		request:    &argonv1.CreateBackupPolicyRequest{},
+		changeable: []string{"spec"},
+		defaulted:  []string{"spec.target"},
+		read:       (*State).readBackupPolicies,
+		write:      writeBackupPolicy,
+		remove:     removeBackupPolicy,
+	},
 }
 
 // Kinds lists the names of the document kinds in dependency order.

@@ -9,7 +9,7 @@ import (
 
 func TestEveryCatalogKindIsDescribed(t *testing.T) {
 	// These kinds are not configuration, and no document refers to them.
-	described := []string{catalog.KindCheckpoint, catalog.KindCredential, catalog.KindTask}
+	described := []string{catalog.KindCheckpoint, catalog.KindCredential, catalog.KindTask, catalog.KindBackupJob}
 	for _, k := range slices.Concat(kinds, referencedKinds) {
 		described = append(described, k.record)
 	}

@@ -45,4 +45,5 @@ func writeNotifier(ctx context.Context, c Service, s Step, _ *argonv1.ApplyRespo
 // comparedCredentials lists the redacted fields whose current values a State holds.
 var comparedCredentials = []protoreflect.FullName{
 	"argon.v1.SetSecretRequest.value", "argon.v1.SetRegistryRequest.password", "argon.v1.NotifierSpec.webhook_url", "argon.v1.CreateNotifierRequest.secret",
+	"argon.v1.CreateBackupTargetRequest.credentials",
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/accessops"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/control/ops/backupops"
 	"github.com/argon-cluster/argon/internal/control/ops/deviceops"
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
@@ -35,20 +36,22 @@ type CallFunc func(ctx context.Context, request proto.Message, run func(context.
 
 // Service implements the operations of ResourceService. It is safe for concurrent use.
 type Service struct {
-	Parts       *ops.Parts
-	Images      imageops.Images
-	Networks    networkops.Networks
-	Volumes     volumeops.Volumes
-	Machines    machineops.Machines
-	Apps        appops.Apps
-	Shares      shareops.Shares
-	DevicePools deviceops.Pools
-	Secrets     secretops.Secrets
-	Notifiers   notifierops.Notifiers
-	Stores      storeops.Stores
-	Firewall    networkops.Firewall
-	FloatingIPs networkops.FloatingIPs
-	Access      accessops.Access
+	Parts          *ops.Parts
+	Images         imageops.Images
+	Networks       networkops.Networks
+	Volumes        volumeops.Volumes
+	Machines       machineops.Machines
+	Apps           appops.Apps
+	Shares         shareops.Shares
+	DevicePools    deviceops.Pools
+	Secrets        secretops.Secrets
+	Notifiers      notifierops.Notifiers
+	Stores         storeops.Stores
+	Firewall       networkops.Firewall
+	FloatingIPs    networkops.FloatingIPs
+	Access         accessops.Access
+	BackupTargets  backupops.Targets
+	BackupPolicies backupops.Policies
 
 	call CallFunc
 }
@@ -56,21 +59,23 @@ type Service struct {
 // NewService returns a Service that makes every change through the "call" function.
 func NewService(p *ops.Parts, freezer *volumeops.Freezer, call CallFunc) Service {
 	return Service{
-		Parts:       p,
-		Images:      imageops.Images{Parts: p},
-		Networks:    networkops.Networks{Parts: p},
-		Volumes:     volumeops.Volumes{Parts: p, Freezer: freezer},
-		Machines:    machineops.Machines{Parts: p, Freezer: freezer},
-		Apps:        appops.Apps{Parts: p},
-		Shares:      shareops.Shares{Parts: p},
-		DevicePools: deviceops.Pools{Parts: p},
-		Secrets:     secretops.Secrets{Parts: p},
-		Notifiers:   notifierops.Notifiers{Parts: p},
-		Stores:      storeops.Stores{Parts: p},
-		Firewall:    networkops.Firewall{Parts: p},
-		FloatingIPs: networkops.FloatingIPs{Parts: p},
-		Access:      accessops.Access{Parts: p},
-		call:        call,
+		Parts:          p,
+		Images:         imageops.Images{Parts: p},
+		Networks:       networkops.Networks{Parts: p},
+		Volumes:        volumeops.Volumes{Parts: p, Freezer: freezer},
+		Machines:       machineops.Machines{Parts: p, Freezer: freezer},
+		Apps:           appops.Apps{Parts: p},
+		Shares:         shareops.Shares{Parts: p},
+		DevicePools:    deviceops.Pools{Parts: p},
+		Secrets:        secretops.Secrets{Parts: p},
+		Notifiers:      notifierops.Notifiers{Parts: p},
+		Stores:         storeops.Stores{Parts: p},
+		Firewall:       networkops.Firewall{Parts: p},
+		FloatingIPs:    networkops.FloatingIPs{Parts: p},
+		Access:         accessops.Access{Parts: p},
+		BackupTargets:  backupops.Targets{Parts: p},
+		BackupPolicies: backupops.Policies{Parts: p},
+		call:           call,
 	}
 }
 
@@ -131,7 +136,7 @@ func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile, scope 
 	if now, err = ReadState(ctx, c); err != nil {
 		return nil, nil, err
 	}
-	return desired, now, now.readSecretValues(ctx, c, desired)
+	return desired, now, cmp.Or(now.readSecretValues(ctx, c, desired), now.readBackupAccess(ctx, c, desired))
 }
 
 // PlanApply returns the steps and removals that would make the cluster match the files.

@@ -28,7 +28,7 @@ func (p *State) checkDocument(d *Document) error {
 	if d.directives.External && !exists {
 		return errors.New("declared as external, but does not exist")
 	}
-	if err := cmp.Or(p.checkComposeOwner(d), p.checkComposeStorage(d), p.checkRegistry(d)); err != nil {
+	if err := cmp.Or(p.checkComposeOwner(d), p.checkComposeStorage(d), p.checkRegistry(d), p.checkBackupTarget(d)); err != nil {
 		return err
 	}
 	s, ok := d.Request.(*argonv1.SetSecretRequest)
