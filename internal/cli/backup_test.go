@@ -75,7 +75,7 @@ func TestBackupJobOutcomes(t *testing.T) {
 	go func() { waiting <- runArgon(a.dir, "", strings.Fields(wait)...) }()
 	a.expect("", wait+" --timeout 50ms", 1, "the job continues")
 	end(record.JobSucceeded)
-	if got, want := <-waiting, (result{0, "backup " + id + " of volume/data succeeded: outcome\n", `warning: a\u000aforged` + "\n"}); got != want {
+	if got, want := <-waiting, (result{0, "volume/data: outcome\n", `warning: a\u000aforged` + "\n"}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 	end(record.JobFailed)

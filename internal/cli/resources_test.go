@@ -248,7 +248,7 @@ func TestPrune(t *testing.T) {
 	}
 
 	a.expect(fresh, prune+" --yes --force", 0, "snapshot old/monday")
-	if got, want := strings.Join(names(), " "), "default office sample data fresh other used-1 files target web"; got != want {
+	if got, want := strings.Join(names(), " "), "default office sample data fresh other used-1 files target web nas"; got != want {
 		t.Errorf("got resources %q, want %q", got, want)
 	}
 }

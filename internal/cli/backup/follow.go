@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
+	"github.com/argon-cluster/argon/internal/control/backups"
 )
 
 // follower waits for jobs and prints their outcome.
@@ -48,12 +49,14 @@ func ended(j job) bool { return !record.JobActive(j) }
 // onlyCopying reports whether a live restore has an outcome for each subject, and is still copying the
 // data of some. A drill is excluded, because its verdict comes later.
 func onlyCopying(j job) bool {
-	pending := func(e entry) bool { return !e.GetRestored() && !entryFailed(e) }
+	pending := func(e entry) bool { return !e.GetRestored() && e.GetError() == "" && e.GetBackupId() != "" }
 	return !ended(j) && j.GetOptions().GetLive() && j.GetType() != record.JobDrill &&
 		slices.ContainsFunc(j.GetEntries(), entry.GetRestored) && !slices.ContainsFunc(j.GetEntries(), pending)
 }
 
-func entryFailed(e entry) bool { return e.GetError() != "" || e.GetBackupId() == "" }
+func entryFailed(e entry) bool {
+	return e.GetError() != backups.Skipped && (e.GetError() != "" || e.GetBackupId() == "")
+}
 
 // one follows a single job, which JSON and YAML output shows as an object.
 func (f *follower) one(ctx context.Context, c *client.Client, j job) error {
@@ -138,7 +141,7 @@ func (f *follower) report(j job) error {
 	if *f.format != output.Table {
 		return nil
 	}
-	if len(j.GetEntries()) > 0 && j.GetType() != record.JobRestore && !f.NoWait {
+	if (j.GetType() == record.JobRecover || j.GetType() == record.JobDrill) && !f.NoWait {
 		if err := output.WriteTable(output.NewSheet(f.sess.Out), j.GetEntries(), entryColumns(f.sess.Now())); err != nil {
 			return err
 		}
@@ -149,8 +152,11 @@ func (f *follower) report(j job) error {
 		fmt.Fprintln(f.sess.Out, title(j)+": copying continues in the background\n"+wait)
 	case !ended(j):
 		fmt.Fprintln(f.sess.Out, title(j)+" started\n"+wait)
-	case j.GetState() == record.JobSucceeded:
-		fmt.Fprintln(f.sess.Out, join(": ", title(j)+" succeeded", output.EscapeLine(j.GetResult())))
+	case j.GetState() != record.JobSucceeded:
+	case j.GetType() == record.JobBackup: // The result has the backup's ID, but not its subject.
+		fmt.Fprintln(f.sess.Out, output.EscapeLine(jobSubject(j)+": "+j.GetResult()))
+	default:
+		fmt.Fprintln(f.sess.Out, output.EscapeLine(j.GetResult()))
 	}
 	return nil
 }
@@ -182,10 +188,10 @@ func failure(j job) error {
 	return nil
 }
 
-// lastError returns the last error that is not nil, and prints the earlier ones.
+// lastError returns the last error that is not nil, and prints the earlier ones without repetitions.
 func lastError(sess *session.Session, errs ...error) (last error) {
 	for _, err := range errs {
-		if err != nil && last != nil {
+		if err != nil && last != nil && err.Error() != last.Error() {
 			sess.PrintError(last)
 		}
 		last = cmp.Or(err, last)

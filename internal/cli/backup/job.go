@@ -187,7 +187,7 @@ func entryColumns(now time.Time) []output.Column[entry] {
 			case e.GetRestored():
 				return output.Cell{Text: "restored", Color: output.Green}
 			}
-			return output.Cell{}
+			return output.Plain(e.GetError())
 		}},
 	}
 }

@@ -56,7 +56,7 @@ policy covered, and reports the age of the data. The policy need not exist in
 this cluster. POLICY is optional if the target has the backups of only one.`,
 		Example: `  argon backup target add nas /mnt/nas/argon --key-file nas.key
   argon backup recover --dry-run
-  argon backup recover nightly --before "2026-11-26 00:07" --live`,
+  argon backup recover nightly --before 2026-11-26 --live`,
 	}
 	return withRecovery(sess, cmd, &argonv1.RecoverBackupsRequest{Options: addRestoreOptions(sess, cmd)})
 }

@@ -36,7 +36,7 @@ const (
 )
 
 // errSkipped ends an entry without failing its recovery, so that a recovery can be run again.
-var errSkipped = errors.New("skipped: it already exists")
+var errSkipped = errors.New(backups.Skipped)
 
 // restoreJob holds the state that the entries of a restore, a recovery or a drill share.
 type restoreJob struct {

@@ -18,6 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
+// Skipped is the error of a recovery's entry whose subject exists. It does not fail the job.
+const Skipped = "skipped: it already exists"
+
 // Never is the schedule that disables a target's verification or pruning.
 const Never = "never"
 

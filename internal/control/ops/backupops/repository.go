@@ -70,7 +70,9 @@ func (a Access) open(ctx context.Context, spec *argonv1.BackupTargetSpec, mayCre
 	}
 	r, err = repo.Open(ctx, b, key)
 	if created = mayCreate && errors.Is(err, repo.ErrNoRepository); created {
-		r, err = repo.Create(ctx, b, key)
+		if r, err = repo.Create(ctx, b, key); err != nil { // The write may have succeeded, so the client must keep the key.
+			err = ops.Errorf(ops.ReasonInterrupted, "%s: %w", spec.GetUrl(), err)
+		}
 	}
 	if err != nil {
 		return nil, false, errors.Join(err, b.Close())
