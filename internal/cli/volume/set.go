@@ -20,9 +20,10 @@ func setCommand(sess *session.Session) *cobra.Command {
 	var requested *argonv1.Storage
 	var removeOnlyOn []string
 	var replicas uint32
+	var labels cliflag.Labels
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change a volume's replica count or placement",
+		Short: "Change a volume's replica count, placement or labels",
 		Long: `Changes the number of replicas, even while the volume is in use. Replicas are
 added and removed in the background. A replica is removed only while enough
 others are in sync.
@@ -42,8 +43,9 @@ from the volume.`,
 	cliflag.AddConstraints(cmd, &requested)
 	cmd.Flags().StringArrayVar(&removeOnlyOn, "remove-only-on", nil, "stop requiring the server label with this `KEY` (repeatable)")
 	cliflag.AddProtectionChange(cmd)
+	labels.Add(cmd)
 	cmd.Flags().Uint32Var(&replicas, "replicas", 0, "number of replicas: 1, 2 or 3")
-	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", "replicas", cliflag.ProtectionFlag)
+	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", "replicas", "label", cliflag.ProtectionFlag)
 	cmd.PreRunE = cliflag.CheckChangedReplicas(&replicas)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		now, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: args[0]})
@@ -62,7 +64,11 @@ from the volume.`,
 			want.ServerLabels = nil
 		}
 		proto.Merge(want, &argonv1.Storage{ServerLabels: requested.GetServerLabels()})
-		res, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: args[0], Storage: want, Replicas: replicas, DeletionProtection: cliflag.ProtectionChange(cmd), Revision: v.GetMeta().GetRevision()})
+		req := &argonv1.SetVolumeRequest{Name: args[0], Storage: want, Replicas: replicas, DeletionProtection: cliflag.ProtectionChange(cmd), Revision: v.GetMeta().GetRevision()}
+		if req.Labels, req.RemoveLabels, err = labels.Read(cmd); err != nil {
+			return err
+		}
+		res, err := client.Call(ctx, c.Volumes.SetVolume, req)
 		if err != nil {
 			return err
 		}
