@@ -35,8 +35,8 @@ func hidesCheckpoint(st *State, serverID string, r *argonv1.Checkpoint) bool {
 }
 
 func hidesApp(_ *State, _ string, r *argonv1.App) bool {
-	private := func(old *argonv1.AppRevision) bool { return hasPrivateFields(old.GetSpec().GetTemplate()) }
-	return hasPrivateFields(r.GetSpec().GetTemplate()) || slices.ContainsFunc(r.GetHistory(), private)
+	private := func(old *argonv1.AppRevision) bool { return hasPrivateAppFields(old.GetSpec()) }
+	return hasPrivateAppFields(r.GetSpec()) || slices.ContainsFunc(r.GetHistory(), private)
 }
 
 func hidesImage(_ *State, _ string, r *argonv1.Image) bool {
@@ -67,6 +67,10 @@ func hasPrivateFields(s *argonv1.MachineSpec) bool {
 	return s.GetCloudInit() != nil || s.GetBootUrl() != "" || hasPrivateContainer(s)
 }
 
+func hasPrivateAppFields(s *argonv1.AppSpec) bool {
+	return hasPrivateFields(s.GetTemplate()) || s.GetBackupHooks() != nil
+}
+
 func hasPrivateContainer(s *argonv1.MachineSpec) bool {
 	c := s.GetContainer()
 	return len(c.GetCommand())+len(c.GetArguments())+len(c.GetEnvironment())+len(c.GetHealth().GetCommand()) > 0
@@ -80,9 +84,16 @@ func redactMachine(r *argonv1.Machine) { redactSpec(r.GetSpec()) }
 func redactCheckpoint(r *argonv1.Checkpoint) { redactSpec(r.GetMachine().GetSpec()) }
 
 func redactApp(r *argonv1.App) {
-	redactSpec(r.GetSpec().GetTemplate())
+	redactAppSpec(r.GetSpec())
 	for _, old := range r.GetHistory() {
-		redactSpec(old.GetSpec().GetTemplate())
+		redactAppSpec(old.GetSpec())
+	}
+}
+
+func redactAppSpec(s *argonv1.AppSpec) {
+	if s != nil {
+		s.BackupHooks = nil
+		redactSpec(s.GetTemplate())
 	}
 }
 

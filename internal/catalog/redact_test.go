@@ -70,3 +70,12 @@ func TestPartHidesPrivateFields(t *testing.T) {
 		}
 	}
 }
+
+func TestBackupHooksArePrivate(t *testing.T) {
+	spec := &argonv1.AppSpec{BackupHooks: &argonv1.BackupHooks{Before: []string{"hunter2"}}}
+	for _, app := range []*argonv1.App{{Spec: spec}, {History: []*argonv1.AppRevision{{Spec: spec}}}} {
+		if value, err := proto.Marshal(NewState().Visible("me", app)); err != nil || bytes.Contains(value, []byte("hunter2")) {
+			t.Errorf("a confined server receives %q, %v", value, err)
+		}
+	}
+}
