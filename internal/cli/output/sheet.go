@@ -18,6 +18,7 @@ type Sheet struct {
 	colored bool
 	Width   int // in characters; 0 means unlimited
 	height  int // maximum terminal rows that one wrapped table line may take; 0 means unlimited
+	fixed   int // number of leading columns that never wrap
 }
 
 func NewSheet(w io.Writer) Sheet {
@@ -49,7 +50,11 @@ func WriteTable[T any](s Sheet, records []T, columns []Column[T]) error {
 		}
 		lines = append(lines, line)
 	}
-	fits := s.columns(widthsOf(lines))
+	widths := widthsOf(lines)
+	if len(columns) > 1 && columns[0].Name == "id" && widths[0] <= s.Width/3 { // A wrapped ID cannot be copied.
+		s.fixed = 1
+	}
+	fits := s.columns(widths)
 	for i := range lines {
 		lines[i] = lines[i][:fits]
 	}
@@ -98,7 +103,10 @@ func widthsOf(lines [][]Cell, least ...int) []int {
 func (s Sheet) columns(widths []int) int {
 	sum := -gap
 	for i, w := range widths {
-		if sum += gap + min(w, minColumnWidth); s.Width > 0 && sum > s.Width && i > 0 {
+		if i >= s.fixed {
+			w = min(w, minColumnWidth)
+		}
+		if sum += gap + w; s.Width > 0 && sum > s.Width && i > 0 {
 			return i
 		}
 	}
@@ -111,6 +119,7 @@ func (s Sheet) fit(widths []int) {
 	for _, w := range widths {
 		over += w
 	}
+	widths = widths[s.fixed:]
 	for ; s.Width > 0 && over > 0; over-- {
 		widest := slices.Index(widths, slices.Max(widths))
 		if widths[widest] == 1 {

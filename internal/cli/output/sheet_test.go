@@ -37,3 +37,13 @@ func TestWriteAligned(t *testing.T) {
 		t.Errorf("no color: %q", out.String())
 	}
 }
+
+func TestIDsDoNotWrap(t *testing.T) {
+	const id = "01jb8w5d3kq7r2m9x4t6v0c1ze"
+	long := Text("detail", func(string) string { return strings.Repeat("x", 30) })
+	columns := []Column[string]{Text("id", strings.Clone), long, long, long}
+	var out bytes.Buffer
+	if err := WriteTable(Sheet{W: &out, Width: HelpWidth}, []string{id}, columns); err != nil || !strings.Contains(out.String(), id) {
+		t.Errorf("error %v, table:\n%s", err, &out)
+	}
+}
