@@ -37,8 +37,8 @@ cat >"$root/DEBIAN/control" <<-CONTROL
 	Section: admin
 	Priority: optional
 	Depends: iproute2
-	Recommends: $qemu, qemu-utils, runc, catatonit, e2fsprogs, xfsprogs
-	Suggests: grub-common, nfs-ganesha-vfs, ovmf, smartmontools, swtpm
+	Recommends: $qemu, qemu-utils, runc, catatonit, e2fsprogs, xfsprogs, grub-common
+	Suggests: nfs-ganesha-vfs, ovmf, smartmontools, swtpm
 	Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
 	Description: makes a set of Linux servers one machine
 	 Their disks form one replicated store, and virtual machines run on any server

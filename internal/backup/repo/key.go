@@ -61,7 +61,7 @@ func ParseKey(text string) (k Key, err error) {
 func (k Key) Fingerprint() string { return hex.EncodeToString(k.derive("fingerprint", "")[:8]) }
 
 func (k Key) derive(purpose, parameter string) []byte {
-	return must(hkdf.Expand(sha256.New, k[:], "argon backup v1 "+purpose+"\x00"+parameter, 32))
+	return must(hkdf.Expand(sha256.New, k[:], "argon-backup-v1 "+purpose+"\x00"+parameter, 32))
 }
 
 // chunkID returns the keyed hash of a chunk. Without the key, an ID does not reveal whether the chunk

@@ -38,7 +38,7 @@ const (
 	damageDir   = "damage"
 
 	// formatLine is the first line of the config object. The second line is the key's fingerprint.
-	formatLine    = "argon backup repository 1"
+	formatLine    = "argon-backup-repository 1"
 	maxConfigSize = 4 << 10
 
 	// concurrency is the number of requests that one operation keeps in flight.

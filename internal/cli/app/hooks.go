@@ -2,6 +2,7 @@ package app
 
 import (
 	"cmp"
+	"encoding/json"
 	"strings"
 	"time"
 
@@ -42,8 +43,12 @@ func (h *hookFlags) read(given func(string) bool, s *argonv1.AppSpec) {
 	}
 }
 
-// shellCommand returns the arguments that run a script, or nil for an empty script.
+// shellCommand returns the arguments that run a script, or nil for an empty script. As in a Dockerfile,
+// a JSON array is run without a shell.
 func shellCommand(script string) []string {
+	if args := []string(nil); json.Unmarshal([]byte(script), &args) == nil && len(args) > 0 {
+		return args
+	}
 	if script == "" {
 		return nil
 	}

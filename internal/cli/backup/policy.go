@@ -40,7 +40,6 @@ count. Without a rule, all backups are kept.`,
 		Args: command.Takes("NAME"),
 	}
 	f, flags := cliflag.AddFormat(cmd), addPolicyFlags(sess, cmd)
-	_ = cmd.MarkFlagRequired("target")
 	_ = cmd.MarkFlagRequired("schedule")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		flags.spec.Keep = flags.retention(nil)
@@ -165,7 +164,7 @@ var policyFields = map[string]string{
 
 func addPolicyFlags(sess *session.Session, cmd *cobra.Command) *policyFlags {
 	p, f := &policyFlags{cmd: cmd, spec: argonv1.BackupPolicySpec{Selector: map[string]string{}}}, cmd.Flags()
-	addTarget(sess, cmd, &p.spec.Target, "store the backups in the backup target `NAME`")
+	addTarget(sess, cmd, &p.spec.Target, "store the backups in the backup target `NAME`; optional if there is only one")
 	f.StringVar(&p.spec.Schedule, "schedule", "", "back up on this `CRON` schedule, such as \"0 2 * * *\" or @hourly")
 	f.StringVar(&p.spec.TimeZone, "time-zone", "", "time `ZONE` of the schedule and the retention periods (initially UTC)")
 	f.Func("select", "back up only subjects with the label `KEY=VALUE` (repeatable; all must match)", p.addLabels)

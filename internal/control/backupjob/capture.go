@@ -216,10 +216,8 @@ func (j *job) snapshotVolumes(ctx context.Context, w backups.Workload) (consiste
 		case err != nil:
 			return result, err
 		case !record.Active(user) && !record.Active(after) && !record.ToSuspend(user):
-		case freezeErr != nil && record.IsContainer(user):
-			result = consistency{crashConsistent, "the volumes were in use, and no hook quiesced them"}
 		case freezeErr != nil:
-			result = consistency{crashConsistent, "the file systems were not frozen: " + freezeErr.Error()}
+			result = consistency{crashConsistent, freezeErr.Error()}
 		case result.level == quiesced:
 			result.detail = "the file systems were frozen"
 		}
