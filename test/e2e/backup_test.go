@@ -156,7 +156,7 @@ func checkDamageRepair(c *backupCluster) {
 	must(c.t, errors.Join(os.Remove(c.target.Dir), os.Rename(c.target.Dir+".away", c.target.Dir)))
 	c.do("backup policy set nightly --schedule", "@every 5s")
 	c.Eventually("a scheduled backup clears the warning", func() bool { return !strings.Contains(c.warnings(), "backup") })
-	c.do("backup policy rm nightly --yes")
+	c.do("backup policy rm nightly")
 }
 
 // TestBackupServerLoss kills the server of a running backup. The job must resume elsewhere from the same
