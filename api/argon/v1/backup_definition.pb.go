@@ -27,7 +27,7 @@ const (
 // refer to each other by their IDs in the source cluster. The API never returns this message.
 type BackupDefinition struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
-	Machine *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"` // The machine, or the first instance of the app.
 	// Set if the backup has the machine's memory.
 	Checkpoint *Checkpoint `protobuf:"bytes,2,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
 	// The app, or the file server of the share.
@@ -37,7 +37,7 @@ type BackupDefinition struct {
 	Images   []*Image        `protobuf:"bytes,6,rep,name=images,proto3" json:"images,omitempty"`
 	Secrets  []*BackupSecret `protobuf:"bytes,7,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	Networks []*Network      `protobuf:"bytes,8,rep,name=networks,proto3" json:"networks,omitempty"`
-	// The remaining fields are set only in a backup of the cluster's configuration.
+	// Of the remaining fields, a workload's backup has only firewall_rules and machines.
 	Settings      *Settings       `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
 	Projects      []*Project      `protobuf:"bytes,10,rep,name=projects,proto3" json:"projects,omitempty"`
 	Users         []*User         `protobuf:"bytes,11,rep,name=users,proto3" json:"users,omitempty"`

@@ -1191,7 +1191,7 @@ type Machine struct {
 	// Set if the machine was not created by a cluster admin. Such a machine is emulated only while
 	// its project has HOST_ACCESS_EMULATION.
 	Restricted bool `protobuf:"varint,9,opt,name=restricted,proto3" json:"restricted,omitempty"`
-	// The ID of the machine that this one was restored from. The guest keeps that machine's UUID and
+	// The ID of the machine that this one was restored from. The guest keeps that machine's
 	// cloud-init instance ID.
 	OriginalId    string `protobuf:"bytes,10,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -163,8 +163,14 @@ func TestFileSystems(t *testing.T) {
 				f.wantFile("", "/up/fstab", "root\n")
 			}
 			for _, bad := range [][2]string{
-				{"", "(host)/etc/passwd"}, {"", "../../etc/passwd"}, {"", "/host"}, {"", "/passwd"}, {"", "/up/passwd"}, {"", "/loop"},
-				{"host", "/etc/passwd"}, {"(host)", "/etc/passwd"},
+				{"", "(host)/etc/passwd"},
+				{"", "../../etc/passwd"},
+				{"", "/host"},
+				{"", "/passwd"},
+				{"", "/up/passwd"},
+				{"", "/loop"},
+				{"host", "/etc/passwd"},
+				{"(host)", "/etc/passwd"},
 			} {
 				if _, err := f.extract(bad[0], bad[1]); err == nil {
 					t.Errorf("extract %q succeeded", bad)

@@ -166,7 +166,7 @@ type BackupServiceClient interface {
 	// Starts a job that restores the configuration and the latest backup of everything that a policy
 	// covered.
 	RecoverBackups(context.Context, *connect.Request[v1.RecoverBackupsRequest]) (*connect.Response[v1.RecoverBackupsResponse], error)
-	// Lists a directory in a backup. The file system is parsed by a sandboxed process, not by the
+	// Lists a directory in a backup. The file system is parsed in user space, and never by the host's
 	// kernel.
 	ListBackupFiles(context.Context, *connect.Request[v1.ListBackupFilesRequest]) (*connect.Response[v1.ListBackupFilesResponse], error)
 	// Streams a file from a backup. A directory is sent as a tar archive.
@@ -607,7 +607,7 @@ type BackupServiceHandler interface {
 	// Starts a job that restores the configuration and the latest backup of everything that a policy
 	// covered.
 	RecoverBackups(context.Context, *connect.Request[v1.RecoverBackupsRequest]) (*connect.Response[v1.RecoverBackupsResponse], error)
-	// Lists a directory in a backup. The file system is parsed by a sandboxed process, not by the
+	// Lists a directory in a backup. The file system is parsed in user space, and never by the host's
 	// kernel.
 	ListBackupFiles(context.Context, *connect.Request[v1.ListBackupFilesRequest]) (*connect.Response[v1.ListBackupFilesResponse], error)
 	// Streams a file from a backup. A directory is sent as a tar archive.
