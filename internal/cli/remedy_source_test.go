@@ -17,8 +17,6 @@ import (
 // command. Those strings are not API errors or warnings.
 var commandsAllowed = map[string]string{
 	"agent/metrics/metrics.go":         "help text of a metric",
-	"backup/repo/key.go":               "input of a key derivation",
-	"backup/repo/repo.go":              "first line of a repository's configuration",
 	"cluster/etcd/session.go":          "printed by `argon server` when it exits",
 	"cluster/identity/directory.go":    "printed by `argon server` when it exits",
 	"cluster/recovery/recover.go":      "runs in the CLI's process",

@@ -66,6 +66,7 @@ func TestMachineMethodsRejectInstances(t *testing.T) {
 	server.StartTLS()
 	defer server.Close()
 	allowed := []protoreflect.Name{"CreateMachine", "CreateMachineFromUrl", "ConvertMachineDefinition", "ImportMachine", "ListMachines", "GetMachine", "WatchMachine"}
+	allowed = append(allowed, "QuiesceMachine") // A backup flushes the volumes of instances.
 	service := argonv1.File_argon_v1_machine_service_proto.Services().ByName("MachineService")
 	for i := range service.Methods().Len() {
 		method := service.Methods().Get(i)

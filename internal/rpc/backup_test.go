@@ -66,9 +66,10 @@ func TestBackupAccess(t *testing.T) {
 		"a message bus":     func(b *argonv1.Backup) { b.AdminOnly = true },
 	} {
 		id := store(change)
-		for _, method := range []string{"GetBackup", "RestoreBackup", "RemoveBackup", "ListBackupFiles", "ExtractBackupFile"} {
+		for _, method := range []string{"GetBackup", "RestoreBackup", "RemoveBackup", "ListBackupFiles"} {
 			tenant.fails("not_found", method, `{"name": %q}`, id)
 		}
+		tenant.fails("not_found", "ExtractBackupFile", `{"name": %q, "path": "/"}`, id)
 		if tenant.ok("ListBackups", `{}`).has(id) || !w.root.in("").ok("ListBackups", `{}`).has(id) {
 			t.Errorf("want the backup of %s listed only for a cluster admin", name)
 		}

@@ -26,7 +26,8 @@ func TestEveryListIsPaginated(t *testing.T) {
 			for j := range d.Services().Get(i).Methods().Len() {
 				m := d.Services().Get(i).Methods().Get(j)
 				// Migration targets and usage are rankings, which have no stable order to page through.
-				if !strings.HasPrefix(string(m.Name()), "List") || m.Name() == "ListMigrationTargets" || m.Name() == "ListUsage" {
+				// A directory in a backup is truncated instead, because each page would replay the journal again.
+				if !strings.HasPrefix(string(m.Name()), "List") || m.Name() == "ListMigrationTargets" || m.Name() == "ListUsage" || m.Name() == "ListBackupFiles" {
 					continue
 				}
 				lists++

@@ -70,7 +70,7 @@ func TestBackupApp(t *testing.T) {
 	}
 
 	c.do("app update web --backup-before", `["/web", "fail"]`)
-	c.fails("backup create app/web", "failing as requested")
+	c.fails("backup create app/web", "exit status 3")
 	c.do("app stop web")
 	c.do("secret set password --file", c.target.KeyFile)
 	c.contains(c.job("restore app/web --replace").GetWarnings(), "secret password has changed")
@@ -80,6 +80,11 @@ func TestBackupApp(t *testing.T) {
 	other := c.another(site)
 	other.job("recover")
 	checkShop(other)
+	other.contains(other.do("backup recover"), "skipped")
+	other.job("restore app/web --as twin --stopped")
+	if images := other.do("image ls"); strings.Count(images, "\n") != 2 {
+		t.Errorf("want one image for both restores:\n%s", images)
+	}
 	other.Running(other.s, "home")
 	other.contains(shareView(other.Cluster, other.s, "home").GetAddresses(), fmt.Sprint(shareView(c.Cluster, c.s, "home").GetAddresses()))
 }

@@ -128,7 +128,23 @@ func TestBackupVolume(t *testing.T) {
 		t.Errorf("want two manual backups and one for each cluster's policy:\n%s", list)
 	}
 	checkDamageRepair(c)
+	checkProjectNamesakes(c, other)
 	c.expectNoLeftovers()
+}
+
+// checkProjectNamesakes expects a recovery to put nothing into another tenant's project of the same name.
+func checkProjectNamesakes(c, other *backupCluster) {
+	c.do("project create acme")
+	c.do("--project acme secret set token --file", c.target.KeyFile)
+	c.do("--project acme volume create ledger --size 1MiB --replicas 1")
+	c.do("backup policy create acme --schedule @yearly --in-project acme")
+	c.do("backup policy run acme")
+	other.do("project create acme")
+	other.fails("backup recover acme", "is not the project in the backup")
+	other.do("project rm acme") // This fails unless the project is empty.
+	other.job("recover acme")
+	other.contains(other.do("--project acme secret ls"), "token")
+	other.contains(other.do("--project acme volume ls"), "ledger")
 }
 
 func checkDamageRepair(c *backupCluster) {
@@ -142,8 +158,8 @@ func checkDamageRepair(c *backupCluster) {
 	c.fails("backup restore "+id+" --as partial", "--allow-damage")
 	c.contains(c.job("restore --as partial --allow-damage", id).GetWarnings(), "bytes 0-1048575")
 	c.expectVolume("partial", append(make([]byte, 1<<20), data[1<<20:]...))
+	c.Eventually("the failed restore has the damage recorded", func() bool { return strings.Contains(c.warnings(), "1 damaged backup") })
 	c.fails("backup verify", "bytes 0-1048575")
-	c.contains(c.warnings(), "1 damaged backup")
 	c.job("create volume/data")
 	c.job("verify")
 	c.job("restore --as repaired", id)

@@ -234,11 +234,7 @@ func (k *shimState) probeCommand(ctx context.Context, args []string) (output str
 	if err != nil {
 		return "", err
 	}
-	defer context.AfterFunc(ctx, func() {
-		if process.Kill() == nil { // runc makes the command the leader of a new process group.
-			_ = unix.Kill(-process.Pid, unix.SIGKILL)
-		}
-	})()
+	defer context.AfterFunc(ctx, func() { killCommand(process) })()
 	state, err := process.Wait()
 	if err != nil || state.Success() {
 		return "", err

@@ -116,7 +116,7 @@ func (k *shimState) exec(l link.Conn, e runc.Command, files []*os.File) (*Exit, 
 		err = l.Send(response{})
 	}
 	if err != nil {
-		_ = one.Kill()
+		killCommand(one)
 	}
 	var listening sync.WaitGroup
 	listening.Go(func() {
@@ -125,7 +125,7 @@ func (k *shimState) exec(l link.Conn, e runc.Command, files []*os.File) (*Exit, 
 			more, err := l.Receive(&r)
 			link.CloseAll(more)
 			if err != nil {
-				_ = one.Kill()
+				killCommand(one)
 				return
 			}
 			if r.Op == opSignal {
@@ -173,4 +173,11 @@ func (k *shimState) startExec(e runc.Command, files []*os.File) (one *os.Process
 		return nil, nil, err
 	}
 	return k.runc.Exec(p, [3]*os.File(files))
+}
+
+// killCommand kills a command that is still running, and its children.
+func killCommand(p *os.Process) {
+	if p.Kill() == nil { // runc makes the command the leader of a new process group.
+		_ = unix.Kill(-p.Pid, unix.SIGKILL)
+	}
 }

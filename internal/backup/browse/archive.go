@@ -14,7 +14,7 @@ import (
 
 const (
 	// maxArchiveMemory limits the memory for names and inode numbers while writing an archive, in bytes.
-	maxArchiveMemory = 256 << 20
+	maxArchiveMemory = 128 << 20
 	// entryOverhead estimates the memory of a directory entry or a map entry without its name.
 	entryOverhead = 64
 )

@@ -52,8 +52,6 @@ type PruneOptions struct {
 	DryRun bool
 	// Wait is how long to wait for running backups and restores.
 	Wait time.Duration
-	// Ended, if not nil, reports whether the owner of a session is known to have stopped.
-	Ended func(sessionID string) bool
 	// Progress, if not nil, receives the current phase and its progress in bytes. It must be safe for
 	// concurrent use.
 	Progress func(phase string, done, total int64)
@@ -231,12 +229,12 @@ func (p *pruner) awaitSessions(ctx context.Context, now time.Time, wait bool) (i
 		// A revoked backup may have just passed its last check. The next prune will see its manifest.
 		return false, err
 	}
-	for deadline := time.Now().Add(p.options.Wait); len(open) > 0 && time.Now().Before(deadline); {
+	for start := time.Now(); len(open) > 0 && time.Since(start) < p.options.Wait; {
 		p.options.Progress("waiting for running backups and restores", 0, 0)
 		if err := backoff.Sleep(ctx, sessionPollInterval); err != nil {
 			return false, err
 		}
-		still, revoked, err := p.openSessions(ctx, now)
+		still, revoked, err := p.openSessions(ctx, now.Add(time.Since(start)))
 		if err != nil || revoked {
 			return false, err
 		}
@@ -255,7 +253,7 @@ func (p *pruner) openSessions(ctx context.Context, now time.Time) (open []string
 	for id, markers := range sessions {
 		_, err := p.backend.Stat(ctx, manifestName(id))
 		switch {
-		case err == nil, slices.Contains(p.options.Remove, id), p.options.Ended != nil && p.options.Ended(id):
+		case err == nil, slices.Contains(p.options.Remove, id):
 		case !errors.Is(err, fs.ErrNotExist):
 			return nil, false, err
 		case slices.ContainsFunc(markers, func(o backend.Object) bool { return now.Sub(o.Modified) < SessionTimeout }):

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -216,4 +217,28 @@ func TestConcurrentPrunes(t *testing.T) {
 			w.checkNoLeak(t)
 		})
 	})
+}
+
+// lateManifest holds back the write of a manifest, like a stalled request that its sender gives up.
+type lateManifest struct {
+	backend.Backend
+	deliver func() error
+}
+
+func (l *lateManifest) Put(ctx context.Context, name string, data []byte) error {
+	if !strings.HasPrefix(name, backupsDir) {
+		return l.Backend.Put(ctx, name, data)
+	}
+	l.deliver = func() error { return l.Backend.Put(ctx, name, data) }
+	return errInjected
+}
+
+func TestLateManifestKeepsItsChunks(t *testing.T) {
+	r, store := newRepository(t)
+	late, data := &lateManifest{Backend: store}, []byte("data")
+	r.backend = late
+	b, _ := backUp(t.Context(), r, newID(), WriteOptions{}, sourceOf(data))
+	_, err := r.Prune(t.Context(), PruneOptions{})
+	check(t, errors.Join(err, late.deliver()))
+	expectContent(t, r, b, data)
 }

@@ -116,7 +116,7 @@ func (r *Repository) checkKey(ctx context.Context) error {
 	case !missing && format != formatLine:
 		return errors.New("the location holds other data, or a repository of a newer version of Argon")
 	}
-	return fmt.Errorf("%w: the given key has fingerprint %q, and the repository's key %.16q", ErrWrongKey, r.key.Fingerprint(), fingerprint)
+	return fmt.Errorf("%w: specify the key that was saved when the repository was created (fingerprint %.16q, not %q)", ErrWrongKey, fingerprint, r.key.Fingerprint())
 }
 
 // Close closes the backend.

@@ -4,11 +4,14 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"math"
 	"math/rand/v2"
+	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -350,4 +353,20 @@ func FuzzHostileIndex(f *testing.F) {
 			t.Errorf("got %v, want damage", err)
 		}
 	})
+}
+
+// TestDocumentedVector reads an object that another implementation of the format has written.
+func TestDocumentedVector(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/reference/backup-format.md")
+	check(t, err)
+	field := func(name string) string {
+		return string(regexp.MustCompile(`(?m)^` + name + `: +(.*)`).FindSubmatch(page)[1])
+	}
+	r, store := newRepository(t)
+	r.key, err = ParseKey(field("key"))
+	check(t, errors.Join(err, store.Put(t.Context(), field("name"), must(hex.DecodeString(field("object"))))))
+	_, err = r.readChunk(t.Context(), "default", r.key.chunkID("default", []byte("hello")), make([]byte, 5))
+	if check(t, err); r.key.Fingerprint() != field("fingerprint") {
+		t.Errorf("got fingerprint %s", r.key.Fingerprint())
+	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -50,7 +51,7 @@ func (r *Repository) Begin(ctx context.Context, id string) (*Session, error) {
 	var beating sync.WaitGroup
 	beating.Go(func() {
 		for backoff.Sleep(ctx, heartbeatInterval) == nil {
-			_, _ = s.heartbeat(ctx) // If too many fail, check finds the session revoked.
+			_, _ = s.heartbeat(ctx) // If too many fail, a prune revokes the session.
 		}
 	})
 	s.stop = func() {
@@ -68,7 +69,13 @@ func (s *Session) heartbeat(ctx context.Context) (name string, err error) {
 // errRevoked indicates that a prune may have deleted chunks of a running backup.
 var errRevoked = errors.New("the backup's session on the target has expired")
 
-func (s *Session) check(ctx context.Context) error {
+func (s *Session) commitPrefix() string { return sessionsDir + "/" + s.id + ".commit-" }
+
+// announceCommit writes a last marker, and then checks that no prune has given up waiting for the session.
+func (s *Session) announceCommit(ctx context.Context) error {
+	if err := s.repo.backend.Put(ctx, s.commitPrefix()+rand.Text(), nil); err != nil {
+		return err
+	}
 	_, err := s.repo.backend.Stat(ctx, s.first.Name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return errRevoked
@@ -80,12 +87,19 @@ func (s *Session) check(ctx context.Context) error {
 func (s *Session) Suspend() { s.stop() }
 
 // Close ends the session, even if ctx is done. A marker that cannot be deleted only delays pruning.
+//
+// If any attempt has tried to store the manifest and it is not there, the request may still be on its
+// way. The session then stays open until it expires (B2).
 func (s *Session) Close(ctx context.Context) {
 	s.stop()
 	ctx, cancel := cleanupContext(ctx)
 	defer cancel()
 	sessions, _ := s.repo.sessions(ctx)
-	_ = s.repo.deleteAll(ctx, sessions[s.id])
+	markers := sessions[s.id]
+	if _, err := s.repo.backend.Stat(ctx, manifestName(s.id)); err != nil {
+		markers = slices.DeleteFunc(markers, func(o backend.Object) bool { return strings.HasPrefix(o.Name, s.commitPrefix()) })
+	}
+	_ = s.repo.deleteAll(ctx, markers)
 }
 
 // sessions returns the markers of each session.

@@ -310,7 +310,7 @@ func (w *Writer) Commit(ctx context.Context, b *argonv1.Backup, definition *argo
 		b.LockedUntil = timestamppb.New(w.lockUntil)
 	}
 	if data, err = marshal(b, maxManifestSize); err == nil {
-		err = w.session.check(ctx) // B2: no prune has given up waiting for this backup.
+		err = w.session.announceCommit(ctx) // B2
 	}
 	if name := manifestName(b.Id); err == nil {
 		err = w.put(ctx, name, w.repo.sealed(name, data))

@@ -46,15 +46,16 @@ func TestS3(t *testing.T) {
 		bucket, at := server.Bucket(t, false)
 		must(t, server.Admin.EnableVersioning(t.Context(), bucket))
 		r, key := create(t, open(t, at))
-		pruned, _ := backUpRandom(t, r, 0)
+		pruned, prunedData := backUpRandom(t, r, 0)
 		id, data := backUpRandom(t, r, 0)
 		nextSecond()
 		expectPrune(t, r, pruned)
 		r = attackAndRecover(t, server, bucket, at, key)
-		if backups, _, err := r.List(t.Context()); err != nil || len(backups) != 1 {
-			t.Errorf("listed %d backups, want 1: %v", len(backups), err)
+		if backups, _, err := r.List(t.Context()); err != nil || len(backups) != 2 {
+			t.Errorf("listed %d backups, want 2: %v", len(backups), err)
 		}
 		expectRestore(t, r, id, data)
+		expectRestore(t, r, pruned, prunedData)
 		expectError(t, r.Remove(t.Context(), id), fs.ErrPermission)
 	})
 	t.Run("unsuitable bucket", func(t *testing.T) {
@@ -126,7 +127,13 @@ func testObjectLock(t *testing.T, server backendtest.S3) {
 	if admin.SuspendVersioning(ctx, bucket) == nil {
 		t.Error("the server suspended versioning")
 	}
+	originals := slices.Collect(admin.ListObjectsIter(ctx, bucket, minio.ListObjectsOptions{Recursive: true, WithVersions: true}))
 	r = attackAndRecover(t, server, bucket, at, key)
+	for _, o := range originals { // This changes their modification times in SeaweedFS.
+		must(t, admin.PutObjectRetention(ctx, bucket, o.Key, minio.PutObjectRetentionOptions{
+			VersionID: o.VersionID, Mode: new(minio.Compliance), RetainUntilDate: new(time.Now().Add(1000 * time.Hour)),
+		}))
+	}
 	if admin.RemoveBucket(ctx, bucket) == nil {
 		t.Error("the server removed the bucket")
 	}

@@ -217,7 +217,7 @@ type rule struct {
 }
 
 func rules(keep *argonv1.BackupRetention) []rule {
-	const each = "keep one backup for each of the last `N` "
+	const each = "keep one backup for each of the last `N` backed-up "
 	keep = cmp.Or(keep, &argonv1.BackupRetention{})
 	return []rule{
 		{"last", &keep.Last, "keep the last `N` backups"},

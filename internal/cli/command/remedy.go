@@ -79,6 +79,7 @@ type adviceKey struct {
 
 // adviceExceptions holds the advice templates that override the defaults in adviceByAction.
 var adviceExceptions = map[adviceKey]string{
+	{action: argonv1.RemedyAction_REMEDY_ACTION_STOP, kind: "app"}:                      "stop it with `argon app stop {name}`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS, kind: "machine"}:        "see `argon snapshot ls --machine {name}`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_SHOW, kind: "cluster"}:                  "see `argon status`",
 	{action: argonv1.RemedyAction_REMEDY_ACTION_RESUME, kind: "cluster"}:                "end the pause with `argon cluster ha resume`",

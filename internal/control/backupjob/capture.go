@@ -89,6 +89,11 @@ func (j *job) capture(ctx context.Context) (*capture, error) {
 	if err != nil || c.complete() {
 		return c, err
 	}
+	for _, v := range c.Data() { // Do not quiesce the workload for snapshots that cannot be taken.
+		if err := volumeops.CheckSnapshotPossible(c.state, v, "for a backup"); err != nil {
+			return nil, err
+		}
+	}
 	j.meter.set("taking snapshots", 0, 0)
 	if err := j.takeSnapshots(ctx); err != nil {
 		return nil, err
@@ -175,6 +180,8 @@ func (j *job) takeSnapshots(ctx context.Context) error {
 	switch {
 	case w.App.GetSpec().GetBackupHooks() != nil:
 		take = j.snapshotWithHooks
+	case record.ToSuspend(w.Machine):
+		j.warnf("the machine is suspended: the backup has only its disks, and restores it stopped")
 	case !j.spec.GetMemory():
 	case record.Running(w.Machine) && hardware.Migratable(w.Spec()) && len(w.Data()) == len(w.Volumes):
 		take = j.snapshotWithMemory
@@ -218,6 +225,8 @@ func (j *job) snapshotVolumes(ctx context.Context, w backups.Workload) (consiste
 		case !record.Active(user) && !record.Active(after) && !record.ToSuspend(user):
 		case freezeErr != nil:
 			result = consistency{crashConsistent, freezeErr.Error()}
+		case after.GetAssignment().GetEpoch() != user.GetAssignment().GetEpoch():
+			result = consistency{crashConsistent, "the machine moved or restarted while it was frozen"}
 		case result.level == quiesced:
 			result.detail = "the file systems were frozen"
 		}

@@ -90,7 +90,9 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*argonv1.Ba
 		if p == nil {
 			return nil, ops.NotFound(catalog.KindBackupPolicy, name)
 		}
-		d.Covered = backups.Covered(st, p)
+		if d.Covered = backups.Covered(st, p); len(d.Covered) == 1 {
+			j.warnf("policy %s selects no workload or volume: check its selector", name)
+		}
 	}
 	secrets := slices.DeleteFunc(permanent(st, &st.Secrets), func(s *argonv1.Secret) bool {
 		return s.GetMeta().GetProject() == record.InternalProject || cephrecord.StoreWithKey(st.InProjectOf(s), s.GetMeta().GetName()) != nil

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -174,6 +175,9 @@ func (j *job) removeProject(ctx context.Context, st *catalog.State) (first error
 	}
 	for n := range st.Networks.InProject() {
 		note(networkops.Networks{Parts: p}.RemoveNetwork(ctx, &argonv1.RemoveNetworkRequest{Name: n.GetMeta().GetName()}))
+	}
+	if first == nil {
+		note(nil, j.poll(ctx, func(st *catalog.State) (bool, error) { return len(slices.Collect(st.Volumes.InProject())) == 0, nil }))
 	}
 	note(accessops.Access{Parts: p}.RemoveProject(ctx, &argonv1.RemoveProjectRequest{Name: st.Project()}))
 	return first

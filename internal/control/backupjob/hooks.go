@@ -18,11 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
 )
 
-const (
-	defaultHookTimeout = time.Minute
-	// hookOutputBytes is how much of a failed hook's last output its error includes.
-	hookOutputBytes = 300
-)
+const defaultHookTimeout = time.Minute
 
 // snapshotWithHooks snapshots an app's volumes between its hooks.
 func (j *job) snapshotWithHooks(ctx context.Context, w backups.Workload) (consistency, error) {
@@ -89,7 +85,7 @@ func (j *job) runHook(ctx context.Context, g *argonv1.App, instances map[uint32]
 			case err != nil:
 				return ops.Errorf(cmp.Or(reasonOf(err), ops.ReasonUnsuitable), "instance %d: %w", number, err)
 			case !call.last.GetEnded() || call.last.GetCode() != 0:
-				return ops.Errorf(ops.ReasonUnsuitable, "instance %d: exit status %d: %s", number, call.last.GetCode(), call.output)
+				return ops.Errorf(ops.ReasonUnsuitable, "instance %d: exit status %d: run the command in the instance to see its output", number, call.last.GetCode())
 			}
 			return nil
 		})
@@ -97,12 +93,12 @@ func (j *job) runHook(ctx context.Context, g *argonv1.App, instances map[uint32]
 	return hooks.Wait()
 }
 
-// hookCall is the client side of ExecInApp for a command without input.
+// hookCall is the client side of ExecInApp for a command without input. It discards the output, which may
+// contain secrets, because viewers can read jobs and events.
 type hookCall struct {
 	done     <-chan struct{}
 	requests []*argonv1.ExecInAppRequest
 	last     *argonv1.ExecInAppResponse
-	output   []byte
 }
 
 func (c *hookCall) Receive() (next *argonv1.ExecInAppRequest, err error) {
@@ -115,7 +111,6 @@ func (c *hookCall) Receive() (next *argonv1.ExecInAppRequest, err error) {
 }
 
 func (c *hookCall) Send(r *argonv1.ExecInAppResponse) error {
-	c.output = append(c.output, r.GetErrorOutput()...)
-	c.last, c.output = r, c.output[max(0, len(c.output)-hookOutputBytes):]
+	c.last = r
 	return nil
 }

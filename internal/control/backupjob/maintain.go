@@ -14,8 +14,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
-	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops/backupops"
 )
@@ -97,7 +95,7 @@ func (j *job) prune(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	o := repo.PruneOptions{Remove: expired, DryRun: j.spec.GetDryRun(), Wait: manualPruneWait, Progress: j.meter.set, Ended: j.sessionEnded}
+	o := repo.PruneOptions{Remove: expired, DryRun: j.spec.GetDryRun(), Wait: manualPruneWait, Progress: j.meter.set}
 	if j.spec.GetStartedBy() == scheduler {
 		o.Wait = scheduledPruneWait
 	}
@@ -120,11 +118,4 @@ func (j *job) prune(ctx context.Context) (string, error) {
 			backupops.ForgetDamage(t, expired...)
 			t.StoredBytes = uint64(result.StoredBytes)
 		})
-}
-
-// sessionEnded reports whether a session belongs to a job of this cluster that has ended. Such a job
-// could not close its session if the target was unreachable.
-func (j *job) sessionEnded(id string) bool {
-	owner := catalog.Named(&j.View.State().BackupJobs, id)
-	return owner != nil && !record.JobActive(owner)
 }

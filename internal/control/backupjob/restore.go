@@ -33,6 +33,8 @@ const (
 	parallelRestores = 8
 	// stallLimit is how long a staged volume may make no progress before its restore fails.
 	stallLimit = 10 * time.Minute
+	// maxNameLength is the limit of ops.CheckName.
+	maxNameLength = 63
 )
 
 // errSkipped ends an entry without failing its recovery, so that a recovery can be run again.
@@ -150,9 +152,9 @@ func summarize(j *argonv1.BackupJob, now time.Time) (string, error) {
 	case len(failed) > 0:
 		return "", fmt.Errorf("%d of %s failed: %s", len(failed), count, strings.Join(failed, ", "))
 	case j.GetType() == record.JobRestore:
-		return fmt.Sprintf("restored %s; the data is %v old", record.FormatSubject(j.GetSubject()), age), nil
+		return fmt.Sprintf("restored %s from backup %s; the data is %v old", record.FormatSubject(j.GetSubject()), j.GetEntries()[0].GetBackupId(), age), nil
 	case j.GetType() == record.JobDrill:
-		return fmt.Sprintf("restored, checked and removed %s; the oldest data is %v old", count, age), nil
+		return fmt.Sprintf("restored, checked and removed %s; the oldest data was %v old", count, age), nil
 	}
 	return fmt.Sprintf("restored %s; the oldest data is %v old", count, age), nil
 }
@@ -164,7 +166,7 @@ func shortHash(parts ...string) string {
 
 // withSuffix appends a suffix to a name, which it shortens if necessary.
 func withSuffix(name, suffix string) string {
-	return fmt.Sprintf("%.*s-%s", 62-len(suffix), name, suffix)
+	return fmt.Sprintf("%.*s-%s", maxNameLength-1-len(suffix), name, suffix)
 }
 
 func (r *restorer) entry() *argonv1.BackupJobEntry {
@@ -175,7 +177,11 @@ func (r *restorer) markRestored(own *argonv1.BackupJob) { own.Entries[r.index].R
 
 // notef adds a warning about this entry to the job.
 func (r *restorer) notef(format string, args ...any) {
-	r.warnf("%s: %s", record.FormatSubject(cmp.Or(r.spec.GetSubject(), r.backup.GetSubject())), fmt.Sprintf(format, args...))
+	r.warnf("%s", r.about(fmt.Sprintf(format, args...)))
+}
+
+func (r *restorer) about(text string) string {
+	return clip(record.FormatSubject(cmp.Or(r.spec.GetSubject(), r.backup.GetSubject()))+": "+text, maxTextBytes)
 }
 
 // load reads the entry's manifest and definition.
@@ -244,6 +250,8 @@ func (r *restorer) restore(ctx context.Context) error {
 		return r.restoreCluster(ctx)
 	case r.entry().GetRestored():
 		return nil
+	case r.spec.GetType() == record.JobRecover && st.ProjectByKey(r.to.GetProject()).GetMeta().GetId() != r.backup.GetProjectId():
+		return otherProjectError(r.to.GetProject())
 	}
 	steps := []func(context.Context) error{r.createDependencies, r.stage, r.dryRun, r.awaitStaged, r.commit}
 	if r.definition.GetApp().GetSubvolume() != nil {
@@ -282,13 +290,20 @@ func (r *restorer) applyPlan(ctx context.Context, change func(*argonv1.BackupJob
 	var p *plan
 	_, err := r.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		p = &plan{restorer: r, txn: txn}
-		return cmp.Or(p.build(st), r.edit(st, txn, change))
+		return cmp.Or(p.build(st), r.edit(st, txn, func(own *argonv1.BackupJob) {
+			for _, note := range p.notes { // A client may stop watching as soon as the entry is restored.
+				own.Warnings = append(own.Warnings, r.about(note))
+			}
+			if change != nil {
+				change(own)
+			}
+		}))
 	})
-	if err != nil || len(p.notes) == 0 {
+	if err != nil {
 		return err
 	}
 	for _, note := range p.notes {
 		r.notef("%s", note)
 	}
-	return r.update(ctx, nil)
+	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -49,6 +50,7 @@ func (r *restorer) restoreCluster(ctx context.Context) error {
 	for _, ip := range d.GetFloatingIps() {
 		r.addRule(ip.GetMeta().GetProject(), ip)
 	}
+	r.rules = slices.DeleteFunc(r.rules, func(rule pendingRule) bool { return !r.isSavedProject(r.View.State(), rule.project) })
 	r.createRulesLocked(ctx)
 	return r.update(ctx, r.markRestored)
 }
@@ -58,7 +60,11 @@ func restoreEach[R record.Named](ctx context.Context, r *restorer, kind string, 
 	return eachWithState(ctx, r.Parts, records, func(ctx context.Context, st *catalog.State, saved R) error {
 		project := saved.GetMeta().GetProject()
 		var err error
-		if saved.GetMeta() != nil && project != record.InternalProject {
+		switch {
+		case saved.GetMeta() == nil, project == record.InternalProject:
+		case !r.isSavedProject(st, project):
+			r.notef("%v", otherProjectError(project))
+		default:
 			err = restore(ops.WithProject(ctx, project), st.In(project), saved)
 		}
 		if err == nil || isTransient(err) || ctx.Err() != nil {
@@ -119,13 +125,20 @@ func (r *restorer) restoreNetwork(ctx context.Context, st *catalog.State, saved 
 	return r.newNetwork(ctx, saved)
 }
 
-// ownRoles drops the roles in projects that have only the name of a saved project.
+// isSavedProject reports whether the project with the given key is the one in the backup. A project that
+// only has its name may belong to another tenant (invariant A3).
+func (r *restorer) isSavedProject(st *catalog.State, key string) bool {
+	id := st.ProjectByKey(key).GetMeta().GetId()
+	return key == "" || slices.ContainsFunc(r.definition.GetProjects(), func(p *argonv1.Project) bool { return p.GetMeta().GetId() == id })
+}
+
+func otherProjectError(name string) error {
+	return fmt.Errorf("project %s is not the project in the backup, so nothing is restored into it: remove it, or restore its backups individually", name)
+}
+
+// ownRoles drops the roles in projects that are not the saved ones.
 func (r *restorer) ownRoles(st *catalog.State, roles []*argonv1.RoleBinding) []*argonv1.RoleBinding {
-	return slices.DeleteFunc(slices.Clone(roles), func(b *argonv1.RoleBinding) bool {
-		key := record.ProjectKey(b.GetProject())
-		same := func(p *argonv1.Project) bool { return p.GetMeta().GetId() == st.ProjectByKey(key).GetMeta().GetId() }
-		return key != "" && !slices.ContainsFunc(r.definition.GetProjects(), same)
-	})
+	return slices.DeleteFunc(slices.Clone(roles), func(b *argonv1.RoleBinding) bool { return !r.isSavedProject(st, record.ProjectKey(b.GetProject())) })
 }
 
 func (r *restorer) restoreGroup(ctx context.Context, st *catalog.State, saved *argonv1.Group) error {
@@ -198,7 +211,7 @@ func (r *restorer) restorePolicy(ctx context.Context, _ *catalog.State, saved *a
 	}
 	_, err := backupops.Policies{Parts: r.Parts}.CreateBackupPolicy(ctx, &argonv1.CreateBackupPolicyRequest{Name: name, Spec: spec})
 	if err == nil {
-		r.notef("backup policy %s is paused: resume it once the recovery is complete", name)
+		r.notef("backup policy %s is paused: check the settings of its target, and resume it once the recovery is complete", name)
 	}
 	return err
 }

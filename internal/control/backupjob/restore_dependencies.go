@@ -81,7 +81,7 @@ func (r *restorer) createNetwork(ctx context.Context, st *catalog.State, saved *
 	n := tenancy.Network(st, name)
 	if n == nil {
 		if err := r.newNetwork(ctx, saved); err != nil {
-			return ops.PrefixError("create the missing network (or choose another with --network)", err)
+			return ops.PrefixError("create a network for the workload", err)
 		}
 	}
 	// An earlier attempt may have created the network, but not its rules.
@@ -114,26 +114,27 @@ func (r *restorer) newNetwork(ctx context.Context, saved *argonv1.Network) error
 
 // createImage imports an image from the backup, unless the project has the same one.
 func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *argonv1.Image) error {
-	name, source := saved.GetMeta().GetName(), fmt.Sprintf("backup of sha256:%.64s", saved.GetSha256())
-	use := func(name string) {
-		r.names[ops.Resource{Kind: kindAppImage, Name: saved.GetMeta().GetId()}] = name
+	use := func(id, name string) {
+		r.names[ops.Resource{Kind: kindAppImage, Name: saved.GetMeta().GetId()}] = id
 		r.names[ops.Resource{Kind: catalog.KindImage, Name: saved.GetMeta().GetName()}] = name
 	}
 	for i := range st.Images.InProject() {
-		if (i.GetSha256() == saved.GetSha256() || i.GetSource() == source) && i.GetSourceFormat() == saved.GetSourceFormat() && !i.GetRemoving() {
-			use(i.GetMeta().GetName())
+		// Servers compute both digests. A user chooses an image's name and source, so those prove nothing.
+		same := i.GetSha256() == saved.GetSha256() || i.GetSourceDigest() == "sha256:"+saved.GetSha256()
+		if same && i.GetSourceFormat() == saved.GetSourceFormat() && !i.GetRemoving() {
+			use(i.GetMeta().GetId(), i.GetMeta().GetName())
 			return nil
 		}
 	}
+	id, name := catalog.NewID(), saved.GetMeta().GetName()
 	if catalog.Named(&st.Images, name) != nil {
-		name = withSuffix(name, shortHash(source))
+		name = withSuffix(name, shortHash(id))
 	}
-	use(name)
+	use(id, name)
 	blob, err := r.repo.OpenBlob(ctx, r.blob(saved.GetMeta().GetName(), record.ItemImage))
 	if err := cmp.Or(r.targetError(err), ops.CheckName(catalog.KindImage, name), ops.CheckStorageQuota(st, saved.GetSizeBytes())); err != nil {
 		return err
 	}
-	id := catalog.NewID()
 	staged, err := r.Images.Import(ctx, id, image.Request{
 		Data: blob.Reader(ctx), Size: blob.Size(), Format: image.Format(saved.GetSourceFormat()), Name: name, Architectures: saved.GetArchitectures(),
 	}, func(image.Progress) {})
@@ -141,7 +142,7 @@ func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *ar
 		return fmt.Errorf("restore image %s: %w", name, err)
 	}
 	staged.App.Tags = nil // An old image must not take the tags of a newer one.
-	return imageops.RecordImage(ctx, r.Parts, id, &argonv1.ImportImageRequest_Header{Name: name, Source: source, Automatic: saved.GetAutomatic()}, staged)
+	return imageops.RecordImage(ctx, r.Parts, id, &argonv1.ImportImageRequest_Header{Name: name, Source: "backup " + r.backup.GetId(), Automatic: saved.GetAutomatic()}, staged)
 }
 
 // createSecret makes a secret's saved value available. If the secret has changed since, the value gets

@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/control/workload/shares"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -93,27 +94,38 @@ func (p *plan) copyLabels(to, saved *argonv1.Meta) error {
 
 // volume hands a staged volume over under its final name.
 func (p *plan) volume(st *catalog.State, saved *argonv1.Volume) error {
+	name := p.volumeName(saved.GetMeta().GetName())
+	old := catalog.Named(&st.Volumes, name)
+	if p.blobOf(saved) == nil && slices.Contains(p.old.Volumes, old) {
+		p.notef("volume %s is unchanged, because it was excluded from the backup", name)
+		p.volumeIDs[saved.GetMeta().GetId()] = old.GetMeta().GetId()
+		return nil
+	}
 	staged, err := p.staged(st, saved)
 	if err != nil {
 		return err
 	}
-	v, name := proto.CloneOf(staged), p.volumeName(saved.GetMeta().GetName())
+	v := proto.CloneOf(staged)
 	p.volumeIDs[saved.GetMeta().GetId()] = v.GetMeta().GetId()
 	v.BackupJobId, v.Medium, v.FloppyBytes = "", saved.GetMedium(), saved.GetFloppyBytes()
 	switch {
 	case saved.GetCheckpointId() != "":
-		name, v.CheckpointId = "memory-"+strings.ToLower(p.checkpointID), p.checkpointID
+		old, name, v.CheckpointId = nil, "memory-"+strings.ToLower(p.checkpointID), p.checkpointID
 	case p.to.GetKind() == catalog.KindMachine:
 		if v.OriginalId = record.OriginalID(saved); saved.GetOwnerMachineId() != "" || p.isCopy() {
 			v.OwnerMachineId = p.workloadID
 		}
+	case len(v.GetLostRanges()) > 0 && p.spec.GetRestricted(): // Only a cluster admin may have servers mount a damaged file system.
 	case record.Trusted(saved): // The manifest is authentic, so only a server's kernel has written this file system.
 		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED
 	}
 	if err := cmp.Or(ops.CheckName(catalog.KindVolume, name), p.copyLabels(v.GetMeta(), saved.GetMeta())); err != nil {
 		return err
 	}
-	if old := catalog.Named(&st.Volumes, name); old != nil {
+	if p.backup.GetAdminOnly() && (p.definition.GetApp() == nil || p.definition.GetApp().GetSpec().GetTemplate().GetContainer().GetBus()) {
+		tenancy.MarkMessages(v)
+	}
+	if old != nil {
 		err = p.replaceVolume(st, proto.CloneOf(old), v)
 	} else {
 		v.Meta.Name = name
@@ -133,7 +145,7 @@ func (p *plan) replaceVolume(st *catalog.State, old, v *argonv1.Volume) error {
 	own := slices.ContainsFunc(p.old.Volumes, func(o *argonv1.Volume) bool { return o.GetMeta().GetName() == name })
 	switch {
 	case !p.options.GetReplace():
-		return ops.Errorf(ops.ReasonExists, "volume %s already exists: restore under another name with --as, or in place with --replace", name)
+		return ops.Errorf(ops.ReasonExists, "volume %s already exists: rename it, or restore in place with --replace", name)
 	case user != nil && !own:
 		return ops.Errorf(ops.ReasonInUse, "volume %s now belongs to %s: restore under another name with --as", name, volumeops.DescribeOwner(user))
 	case user != nil && old.GetMedium() != v.GetMedium() && p.to.GetKind() == catalog.KindVolume, old.GetCheckpointId() != "", old.GetBackupJobId() != "":
@@ -158,7 +170,11 @@ func (p *plan) replaceVolume(st *catalog.State, old, v *argonv1.Volume) error {
 	if !record.Trusted(old) {
 		old.Trust = untrusted
 	}
-	old.OwnerMachineId, old.Meta.Labels, old.Meta.InheritedLabels = "", map[string]string{backups.LabelBackup: backups.Exclude}, nil
+	holdsMessages := tenancy.HoldsMessages(st, old)
+	old.OwnerMachineId, old.Meta.Labels, old.Meta.InheritedLabels = "", map[string]string{backups.LabelBackup: backups.Replaced}, nil
+	if holdsMessages {
+		tenancy.MarkMessages(old)
+	}
 	p.txn.SwapVolumeNames(old, v)
 	p.notef("the previous content of volume %s is kept in volume %s: remove it once you have checked the restore", name, old.GetMeta().GetName())
 	return nil

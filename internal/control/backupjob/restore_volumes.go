@@ -3,6 +3,7 @@ package backupjob
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,9 +14,11 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
+	"github.com/argon-cluster/argon/internal/control/ops/backupops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/workload/shares"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -31,10 +34,18 @@ func (r *restorer) volumeName(name string) string {
 		return name
 	case r.to.GetKind() == backups.KindShare:
 		return shares.VolumeName(to)
-	case name == from || strings.HasPrefix(name, from+"-"):
-		return to + strings.TrimPrefix(name, from)
 	}
-	return to + "-" + name
+	// For a subject web, the volumes data and web-data would otherwise both become web2-data.
+	names := ops.NamesOf(r.definition.GetVolumes())
+	ambiguous := slices.ContainsFunc(names, func(other string) bool { return slices.Contains(names, from+"-"+other) })
+	renamed := to + "-" + name
+	if name == from || strings.HasPrefix(name, from+"-") && !ambiguous {
+		renamed = to + strings.TrimPrefix(name, from)
+	}
+	if len(renamed) > maxNameLength && r.to.GetKind() == catalog.KindMachine {
+		return withSuffix(renamed, shortHash(renamed))
+	}
+	return renamed
 }
 
 // stagedName returns the name that a volume has until the restore is committed. A replaced volume gets
@@ -127,6 +138,7 @@ func (r *restorer) awaitStaged(ctx context.Context) error {
 				return false, err
 			}
 			if v.GetRestore().GetDamaged() {
+				r.requestVerification(ctx)
 				return false, ops.Errorf(ops.ReasonDamaged, "volume %s: %s: use another backup, or restore the rest with --allow-damage", saved.GetMeta().GetName(), v.GetRestore().GetProblem())
 			}
 			if pending += bytesToCopy(v); !volumeops.ReplicasSettled(st, v) || v.GetRestore() != nil && (!live || saved.GetCheckpointId() != "") {
@@ -147,8 +159,15 @@ func (r *restorer) awaitStaged(ctx context.Context) error {
 // awaitLive waits until the volumes of a live restore are filled. They already hold the guest's new
 // writes, so their primaries keep trying whatever becomes of the job.
 func (r *restorer) awaitLive(ctx context.Context) error {
-	return r.poll(ctx, func(st *catalog.State) (bool, error) {
-		w, err := backups.Find(st, r.to)
+	restored, err := backups.Find(r.View.State(), r.to)
+	if err != nil {
+		return err
+	}
+	return r.poll(ctx, func(st *catalog.State) (_ bool, err error) {
+		w := backups.OfMachine(st, st.Machines.Get(restored.Meta.GetId())) // The machine may be renamed meanwhile.
+		if w.Meta == nil {
+			return false, errors.New("the machine was removed before its data had been copied")
+		}
 		var pending int64
 		for _, v := range w.Volumes {
 			if pending += bytesToCopy(v); v.GetRestore() == nil && len(v.GetLostRanges()) > 0 {
@@ -207,5 +226,17 @@ func (j *job) poll(ctx context.Context, check func(*catalog.State) (done bool, e
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+	}
+}
+
+// requestVerification starts a job that records the damage which a restore has found, so that the next
+// backup does not inherit it.
+func (r *restorer) requestVerification(ctx context.Context) {
+	if !backups.MayWrite(r.target) || slices.Contains(r.target.GetDamagedBackupIds(), r.backup.GetId()) {
+		return
+	}
+	verify := &argonv1.BackupJob{Type: record.JobVerify, Target: r.spec.GetTarget(), Entries: []*argonv1.BackupJobEntry{r.entry()}}
+	if _, err := backupops.StartJobs(ctx, r.Parts, r.View.State(), []*argonv1.BackupJob{verify}, "job "+r.spec.GetMeta().GetName()); err != nil {
+		r.notef("start a verification: %v", err)
 	}
 }

@@ -3,6 +3,7 @@ package backups
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -142,4 +143,24 @@ func TestExpired(t *testing.T) {
 	}
 	all[0].ClusterId, all[1].ClusterId, all[2].Policy, all[3].LockedUntil = "there", "there", "", timestamppb.New(at(3))
 	expect(t, Expired(st, st.BackupTargets.Get("t"), all, at(2)), strings.ToLower, "old")
+}
+
+func TestVolumesOfAbsentInstances(t *testing.T) {
+	st := testState()
+	for _, name := range []string{"db-1", "db-12", "db-2", "db-old", "db-1-0a1b2c3d", "db-12345678"} {
+		opstest.PutVolume(st, name, "a")
+	}
+	st.Volumes.Get("db-2").Meta.Labels = map[string]string{LabelBackup: Replaced}
+	st.Machines.Put("vm", &argonv1.Machine{Meta: meta("vm"), Spec: &argonv1.MachineSpec{VolumeIds: []string{"db-2"}}})
+	g := &argonv1.App{Meta: meta("db"), Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "db-{instance}"}}}}
+	expect(t, ops.NamesOf(appVolumes(st, g)), strings.ToLower, "db-1 db-12")
+	expect(t, ops.NamesOf(OfMachine(st, st.Machines.Get("vm")).Data()), strings.ToLower, "db-2")
+}
+
+func TestOneProjectLeavesSlots(t *testing.T) {
+	st := testState()
+	for i, project := range []string{"shop", "shop", "lab"} {
+		putJob(st, strconv.Itoa(i), record.JobQueued).Subject.Project = project
+	}
+	expect(t, Assign(st, at(2)), func(j *argonv1.BackupJob) string { return j.GetSubject().GetProject() }, "shop lab")
 }

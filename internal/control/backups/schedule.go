@@ -165,7 +165,11 @@ func slotsOf(st *catalog.State, j *argonv1.BackupJob) []slot {
 	case j.GetRestricted():
 		return []slot{subject, {pool + " " + j.GetSubject().GetProject(), tenantJobs}}
 	}
-	return []slot{subject, {pool, max(1, int(catalog.Named(&st.BackupTargets, j.GetTarget()).GetSpec().GetMaxJobs()))}}
+	limit := max(1, int(catalog.Named(&st.BackupTargets, j.GetTarget()).GetSpec().GetMaxJobs()))
+	if project := j.GetSubject().GetProject(); project != "" { // The slow hooks of one tenant must not take all slots.
+		return []slot{subject, {pool, limit}, {pool + " share of " + project, (limit + 1) / 2}}
+	}
+	return []slot{subject, {pool, limit}}
 }
 
 // Assign returns updated records for the queued jobs that can start, and for the running jobs that need

@@ -6,6 +6,7 @@ package backups
 import (
 	"cmp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -26,6 +27,9 @@ const (
 	// LabelBackup with the value Exclude hides an object from policies. A workload's volume with this
 	// label is left out of every backup, and is restored empty.
 	LabelBackup, Exclude = "backup", "exclude"
+	// Replaced is the value of LabelBackup on a volume that a restore has replaced. Policies skip the
+	// volume only while no workload uses it.
+	Replaced = "replaced"
 	// LabelDrill marks a drill's temporary projects. Its value is the job's ID.
 	LabelDrill = "backup-drill"
 )
@@ -107,15 +111,30 @@ func isUserVolume(v *argonv1.Volume) bool {
 // appVolumes returns the volumes of an app's instances. A volume that several apps mount in turn is
 // part of only one of them.
 func appVolumes(st *catalog.State, g *argonv1.App) (list []*argonv1.Volume) {
-	slots := apps.Slots(st, g)
-	if len(slots) == 0 { // An app that is scaled to zero keeps its data.
-		slots = []apps.Slot{{Number: 1}}
-	}
 	for _, mount := range g.GetSpec().GetVolumes() {
-		for _, slot := range slots {
-			name := apps.VolumeName(mount, slot.Number)
-			v := catalog.NamedIn(&st.Volumes, g.GetMeta().GetProject(), name)
-			if v != nil && !slices.Contains(list, v) && (isService(g) || ownedByJob(st, g, name)) {
+		for _, v := range mountedVolumes(st, g, mount) {
+			if !slices.Contains(list, v) && (isService(g) || ownedByJob(st, g, v.GetMeta().GetName())) {
+				list = append(list, v)
+			}
+		}
+	}
+	return list
+}
+
+// mountedVolumes returns the volumes that match one mount of an app. It includes those of instances that
+// are gone because of a drain or a scale-down, since they get their data back when they return.
+func mountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume) (list []*argonv1.Volume) {
+	prefix, _, perInstance := strings.Cut(mount.GetName(), apps.InstancePlaceholder)
+	if !perInstance {
+		if v := catalog.NamedIn(&st.Volumes, g.GetMeta().GetProject(), prefix); v != nil {
+			list = append(list, v)
+		}
+		return list
+	}
+	for name, v := range ops.ByNames(&st.InProjectOf(g).Volumes, prefix)("") {
+		ofMachine := slices.ContainsFunc(slices.Collect(st.MachinesOf(v.GetMeta().GetId())), func(m *argonv1.Machine) bool { return m.GetInstanceOf() == nil })
+		for end := len(prefix) + 1; end <= len(name) && isUserVolume(v) && !ofMachine; end++ {
+			if number, err := strconv.ParseUint(name[len(prefix):end], 10, 16); err == nil && apps.VolumeName(mount, uint32(number)) == name {
 				list = append(list, v)
 			}
 		}
@@ -128,7 +147,7 @@ func isService(g *argonv1.App) bool { return g.GetSpec().GetJob() == nil }
 // ownedByJob reports whether g is the first of the jobs that mount a volume, and no service mounts it.
 func ownedByJob(st *catalog.State, g *argonv1.App, volume string) bool {
 	users := apps.Mounting(st.InProjectOf(g), volume)
-	return len(users) > 0 && users[0].GetMeta().GetId() == g.GetMeta().GetId() && !slices.ContainsFunc(users, isService)
+	return len(users) == 0 || users[0].GetMeta().GetId() == g.GetMeta().GetId() && !slices.ContainsFunc(users, isService)
 }
 
 // Data returns the volumes whose content a backup stores.
@@ -185,7 +204,7 @@ func candidates(st *catalog.State) (list []candidate) {
 		add(record.AppNoun(g), g, g.GetDesired() != removed && !isMount(g) && g.GetSubvolume().GetBackupJobId() == "", appVolumes(st, g))
 	}
 	for v := range st.Volumes.Values() {
-		add(catalog.KindVolume, v, isUserVolume(v) && !owned[v], nil)
+		add(catalog.KindVolume, v, isUserVolume(v) && !owned[v] && v.GetMeta().GetLabels()[LabelBackup] != Replaced, nil)
 	}
 	return list
 }

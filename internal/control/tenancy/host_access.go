@@ -149,8 +149,22 @@ func Reserved(st *catalog.State, r catalog.Record) string {
 
 // HoldsMessages reports whether a volume belongs to a message bus, which serves all projects.
 func HoldsMessages(st *catalog.State, v *argonv1.Volume) bool {
+	if v.GetMeta().GetLabels()[labelMessages] != "" {
+		return true
+	}
 	for m := range st.MachinesOf(v.GetMeta().GetId()) {
 		return m.GetSpec().GetContainer().GetBus()
 	}
 	return false
+}
+
+// labelMessages marks a volume for HoldsMessages. Like any change to such a volume, setting or removing
+// the label requires a cluster admin.
+const labelMessages = "bus-data"
+
+// MarkMessages records that a volume holds the messages of all projects, even while no bus uses it.
+func MarkMessages(v *argonv1.Volume) {
+	labels := map[string]string{labelMessages: "true"}
+	maps.Copy(labels, v.GetMeta().GetLabels())
+	v.Meta.Labels = labels
 }

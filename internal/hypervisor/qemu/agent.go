@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -31,7 +32,9 @@ const (
 
 // guestAgent is the channel to the QEMU guest agent of one guest.
 type guestAgent struct {
-	monitor *monitor
+	// freezeWanted is set from Freeze until Thaw, even if the thaw fails.
+	freezeWanted atomic.Bool
+	monitor      *monitor
 	// busy is a context-aware mutex that is held for the duration of a session.
 	busy chan struct{}
 }
@@ -83,7 +86,8 @@ func (a *guestAgent) checkChannel(ctx context.Context) error {
 	return fmt.Errorf("guest %s: %w", a.monitor.id, hypervisor.ErrNoAgent)
 }
 
-// Info implements hypervisor.GuestAgent.
+// Info implements hypervisor.GuestAgent. It is called periodically, so it also thaws a guest that has
+// missed its Thaw, for example because the guest was paused or migrated during the freeze.
 func (g *guest) Info(ctx context.Context) (hypervisor.Info, error) {
 	var info hypervisor.Info
 	err := g.agent.session(ctx, agentTimeout, func(ctx context.Context, c *qga.Client) error {
@@ -112,6 +116,9 @@ func (g *guest) Info(ctx context.Context) (hypervisor.Info, error) {
 			default:
 				answered++
 			}
+		}
+		if answered == 0 && !g.agent.freezeWanted.Load() {
+			_ = c.Execute(ctx, "guest-fsfreeze-thaw", nil, nil) // The next call tries again.
 		}
 		if answered == 0 {
 			return refused // no command succeeded: the guest's file systems are frozen, or all commands are disabled
@@ -165,12 +172,14 @@ func printable(s string, limit int) string {
 // Freeze implements hypervisor.Freezer.
 func (g *guest) Freeze(ctx context.Context) error {
 	return g.agent.session(ctx, freezeTimeout, func(ctx context.Context, c *qga.Client) error {
+		g.agent.freezeWanted.Store(true)
 		return c.Execute(ctx, "guest-fsfreeze-freeze", nil, nil)
 	})
 }
 
 // Thaw implements hypervisor.Freezer.
 func (g *guest) Thaw(ctx context.Context) error {
+	g.agent.freezeWanted.Store(false)
 	return g.agent.session(ctx, freezeTimeout, func(ctx context.Context, c *qga.Client) error {
 		return c.Execute(ctx, "guest-fsfreeze-thaw", nil, nil)
 	})

@@ -17,7 +17,11 @@ const maxViewObjects = 1 << 21
 
 var errReadOnly = fmt.Errorf("%w: the target is read-only because as_of is set", fs.ErrPermission)
 
-// view is a versioned bucket as it was at an earlier time.
+// view shows the objects that were written to a versioned bucket up to a time, even if they have been
+// overwritten or deleted since.
+//
+// Argon never overwrites an object, so the first version of each is the authentic one. Only listings
+// depend on modification times, because some servers update those when a lock is extended.
 type view struct {
 	bucket *bucket
 	at     time.Time
@@ -29,29 +33,26 @@ type version struct {
 	deleteMarker bool
 }
 
-// versions returns the version that was current for each name with a prefix. It cannot stream, because
-// some servers list delete markers separately.
+// versions returns the first version of each name with a prefix.
 func (v view) versions(ctx context.Context, prefix string) (map[string]version, error) {
-	current := map[string]version{}
+	first := map[string]version{}
 	err := v.bucket.list(ctx, prefix, true, func(o version) error {
-		// Of two versions with the same time, the newer one is listed first.
-		if !o.Modified.After(v.at) && o.Modified.After(current[o.Name].Modified) {
-			current[o.Name] = o
+		if !o.deleteMarker { // Versions are listed from the newest to the oldest.
+			first[o.Name] = o
 		}
-		if len(current) > maxViewObjects {
+		if len(first) > maxViewObjects {
 			return retry.Permanent(fmt.Errorf("list versions of %s: more than %d objects", prefix, maxViewObjects))
 		}
 		return nil
 	})
-	maps.DeleteFunc(current, func(_ string, o version) bool { return o.deleteMarker })
-	return current, err
+	return first, err
 }
 
 func (v view) find(ctx context.Context, name string) (version, error) {
 	versions, err := v.versions(ctx, name)
 	o, ok := versions[name]
 	if err == nil && !ok {
-		err = fmt.Errorf("%s as of %s: %w", name, v.at.Format(time.RFC3339), fs.ErrNotExist)
+		err = fmt.Errorf("%s: %w", name, fs.ErrNotExist)
 	}
 	return o, err
 }
@@ -74,6 +75,7 @@ func (v view) List(ctx context.Context, dir string, found func(backend.Object) e
 	if err != nil {
 		return err
 	}
+	maps.DeleteFunc(versions, func(_ string, o version) bool { return o.Modified.After(v.at) })
 	for _, name := range slices.Sorted(maps.Keys(versions)) {
 		if err := found(versions[name].Object); err != nil {
 			return err

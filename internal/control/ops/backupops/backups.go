@@ -81,9 +81,6 @@ func (s Backups) list(ctx context.Context, st *catalog.State, name string, enoug
 				return err
 			})
 			l.backups = slices.DeleteFunc(l.backups, func(b *argonv1.Backup) bool { return !mayAccess(ctx, st, b) })
-			if !ops.IsClusterAdmin(ctx, st) {
-				l.unreadable = nil
-			}
 			if listings[i] = l; enough != nil && enough(l) {
 				cancel()
 			}
@@ -127,7 +124,7 @@ func (s Backups) byID(ctx context.Context, st *catalog.State, req backupRequest)
 		if i := slices.IndexFunc(l.backups, matches); i >= 0 {
 			return stored{l.backups[i], l.target}, nil
 		}
-		if err = cmp.Or(err, l.err); slices.Contains(l.unreadable, req.GetName()) {
+		if err = cmp.Or(err, l.err); slices.Contains(l.unreadable, req.GetName()) && ops.IsClusterAdmin(ctx, st) {
 			damaged.target, err = l.target, ops.Errorf(ops.ReasonDamaged, "backup %s cannot be used: %w", req.GetName(), errUnreadable)
 		}
 	}
@@ -154,13 +151,17 @@ func (s Backups) latest(ctx context.Context, st *catalog.State, req backupReques
 			byCluster[id] = found
 		}
 	}
-	if own, ok := byCluster[st.Cluster.GetId()]; ok || err != nil {
-		return own, err
+	if own, ok := byCluster[st.Cluster.GetId()]; ok {
+		found = own
+	} else if len(byCluster) > 1 {
+		err = ops.Invalidf("several clusters have backups of %s: specify a backup's ID", req.GetName())
 	}
-	if len(byCluster) > 1 {
-		return stored{}, ops.Invalidf("several clusters have backups of %s: specify a backup's ID", req.GetName())
+	for _, l := range listings {
+		if found.Backup != nil && len(l.unreadable) > 0 && slices.Max(l.unreadable) > found.GetId() { // IDs sort by time.
+			err = ops.Errorf(ops.ReasonDamaged, "a backup with a damaged manifest may be the latest of %s: specify an ID, such as %s", req.GetName(), found.GetId())
+		}
 	}
-	return found, nil
+	return found, err
 }
 
 // distinct returns the sorted values of a field.
@@ -195,7 +196,7 @@ func (s Backups) ListBackups(ctx context.Context, req *argonv1.ListBackupsReques
 		if l.err != nil {
 			res.Warnings = append(res.Warnings, l.err.Error())
 		}
-		if len(l.unreadable) > 0 {
+		if len(l.unreadable) > 0 && ops.IsClusterAdmin(ctx, st) {
 			res.Warnings = append(res.Warnings, fmt.Sprintf("target %s has a damaged manifest for %s", l.target.GetMeta().GetName(), describe.Names(kindBackup, l.unreadable)))
 		}
 		for _, b := range l.backups {
@@ -304,7 +305,7 @@ func checkBackup(st *catalog.State, t *argonv1.BackupTarget, subject *argonv1.Ba
 	case !admin && limit != 0 && req.GetBytesPerSecond() > limit:
 		return ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may exceed the target's bandwidth limit of %s/s", humanize.IBytes(limit))
 	case req.GetMemory() && !record.Running(w.Machine):
-		return ops.Errorf(ops.ReasonUnsuitable, "%s is not a running machine, so it has no memory to back up", req.GetName())
+		return ops.Errorf(ops.ReasonUnsuitable, "%s is not a running machine, so its memory cannot be backed up", req.GetName())
 	case req.GetMemory() && len(w.Data()) < len(w.Volumes):
 		return ops.Errorf(ops.ReasonUnsuitable, "%s has an excluded disk, so its memory could not be restored", req.GetName())
 	case len(req.GetComment()) > maxCommentBytes:

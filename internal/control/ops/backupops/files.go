@@ -15,7 +15,7 @@ import (
 // These limits bound the memory and the time that hostile file systems can cost a server.
 const (
 	maxFileRequests           = 4
-	maxFileRequestsPerProject = 3
+	maxFileRequestsPerProject = 2
 	fileIdleTimeout           = 10 * time.Minute
 	fileTimeout               = 24 * time.Hour
 )

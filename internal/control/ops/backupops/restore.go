@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -117,7 +118,7 @@ func (s Backups) RecoverBackups(ctx context.Context, req *argonv1.RecoverBackups
 		j.Type, j.StartTimeout = record.JobDrill, durationpb.New(cmp.Or(req.GetStartTimeout().AsDuration(), defaultStartTimeout))
 	}
 	err = withRepository(ctx, s.Parts, t, func(ctx context.Context, r *repo.Repository) error {
-		return planRecovery(ctx, r, st.Cluster.GetId(), req, j)
+		return planRecovery(ctx, r, st, req, j)
 	})
 	if err == nil && !req.GetDryRun() {
 		j, err = submit(ctx, s.Parts, t, j)
@@ -137,7 +138,7 @@ func checkRecovery(req *argonv1.RecoverBackupsRequest) error {
 
 // planRecovery chooses the backups for a job. The policy's latest configuration backup lists its
 // subjects, so that workloads that were removed long ago do not return.
-func planRecovery(ctx context.Context, r *repo.Repository, ownCluster string, req *argonv1.RecoverBackupsRequest, j *argonv1.BackupJob) error {
+func planRecovery(ctx context.Context, r *repo.Repository, st *catalog.State, req *argonv1.RecoverBackupsRequest, j *argonv1.BackupJob) error {
 	all, unreadable, err := r.List(ctx)
 	if err != nil {
 		return err
@@ -148,7 +149,7 @@ func planRecovery(ctx context.Context, r *repo.Repository, ownCluster string, re
 	all = slices.DeleteFunc(all, func(b *argonv1.Backup) bool {
 		return req.GetBefore() != nil && b.GetTime().AsTime().After(req.GetBefore().AsTime())
 	})
-	config, err := latestRun(all, ownCluster, req)
+	config, err := latestRun(all, st.Cluster.GetId(), req)
 	if err != nil {
 		return err
 	}
@@ -156,33 +157,60 @@ func planRecovery(ctx context.Context, r *repo.Repository, ownCluster string, re
 	if err != nil {
 		return fmt.Errorf("%w: recover from an earlier run with --before", err)
 	}
-	if n := len(definition.GetCovered()); n > maxRecoverySubjects {
-		return ops.Errorf(ops.ReasonTooMany, "the policy covers %d subjects (limit %d): restore them individually", n, maxRecoverySubjects)
+	if j.Policy = config.GetPolicy(); !req.GetDrill() {
+		j.Entries = append(j.Entries, entryOf(config))
 	}
-	bySubject := map[string][]*argonv1.Backup{}
+	addEntries(j, definition, slices.DeleteFunc(all, func(b *argonv1.Backup) bool { return b.GetClusterId() != config.GetClusterId() }))
+	if limitEntries(st, j); len(j.GetEntries()) == 0 {
+		return ops.Errorf(ops.ReasonUnsuitable, "policy %s covered no workload or volume that a drill could check", j.GetPolicy())
+	}
+	return nil
+}
+
+// addEntries adds the latest backup of each covered subject to a job. It ignores manual backups, because
+// a tenant can make those, and a recovery restores with the rights of a cluster admin.
+func addEntries(j *argonv1.BackupJob, config *argonv1.BackupDefinition, all []*argonv1.Backup) {
+	bySubject, projectIDs := map[string][]*argonv1.Backup{}, map[string]string{"": record.DefaultProject}
 	for _, b := range all {
 		name := record.FormatSubject(b.GetSubject())
 		bySubject[name] = append(bySubject[name], b)
 	}
-	if j.Policy = config.GetPolicy(); !req.GetDrill() {
-		j.Entries = append(j.Entries, entryOf(config))
+	for _, p := range config.GetProjects() {
+		projectIDs[p.GetMeta().GetName()] = p.GetMeta().GetId()
 	}
-	for _, subject := range definition.GetCovered() {
-		i := slices.IndexFunc(definition.GetProjects(), func(p *argonv1.Project) bool { return p.GetMeta().GetName() == subject.GetProject() })
-		b := retention.Latest(bySubject[record.FormatSubject(subject)], func(b *argonv1.Backup) bool {
-			return b.GetClusterId() == config.GetClusterId() && (i < 0 || b.GetProjectId() == definition.GetProjects()[i].GetMeta().GetId())
+	for _, subject := range config.GetCovered() {
+		name := record.FormatSubject(subject)
+		b := retention.Latest(bySubject[name], func(b *argonv1.Backup) bool {
+			return b.GetPolicy() != "" && b.GetProjectId() == projectIDs[subject.GetProject()]
 		})
-		switch {
+		switch delete(bySubject, name); {
 		case subject.GetKind() == catalog.KindCluster:
 		case b == nil:
-			j.Entries = append(j.Entries, &argonv1.BackupJobEntry{Subject: subject, Error: "the target has no backup of it"})
-		case req.GetDrill() && b.GetAdminOnly():
-			j.Warnings = append(j.Warnings, "skipped "+record.FormatSubject(subject)+", which cannot be isolated from its server")
+			j.Entries = append(j.Entries, &argonv1.BackupJobEntry{Subject: subject, Error: "no policy has made a backup of it"})
+		case j.GetType() == record.JobDrill && b.GetAdminOnly():
+			j.Warnings = append(j.Warnings, "skipped "+name+", which cannot be isolated from its server")
 		default:
 			j.Entries = append(j.Entries, entryOf(b))
 		}
 	}
-	return nil
+	if len(bySubject) > 0 && j.GetType() == record.JobRecover {
+		j.Warnings = append(j.Warnings, "the target also has backups of "+describe.Names("subject", slices.Sorted(maps.Keys(bySubject)))+", which the policy did not cover")
+	}
+}
+
+// limitEntries shortens a job that is too large for one record. A recovery omits the subjects that
+// exist, so that running it again continues with the rest.
+func limitEntries(st *catalog.State, j *argonv1.BackupJob) {
+	if len(j.GetEntries()) > maxRecoverySubjects && j.GetType() == record.JobRecover && !j.GetOptions().GetReplace() {
+		j.Entries = slices.DeleteFunc(j.Entries, func(e *argonv1.BackupJobEntry) bool {
+			w, _ := backups.Find(st, e.GetSubject())
+			return w.Meta != nil
+		})
+	}
+	if n := len(j.GetEntries()); n > maxRecoverySubjects {
+		j.Entries = j.Entries[:maxRecoverySubjects]
+		j.Warnings = append(j.Warnings, fmt.Sprintf("this job handles only the first %d of %d subjects; another recovery continues with the rest", maxRecoverySubjects, n))
+	}
 }
 
 // latestRun returns the configuration backup of the policy run that a request selects.
@@ -198,9 +226,11 @@ func latestRun(all []*argonv1.Backup, ownCluster string, req *argonv1.RecoverBac
 	case len(runs) == 0:
 		return nil, ops.Errorf(ops.ReasonNotFound, "the target has no matching run of a backup policy").Suggest(ops.Remedy(ops.ActionList, kindBackup, ""))
 	case len(distinct(runs, (*argonv1.Backup).GetClusterId)) > 1:
-		clusters := distinct(runs, func(b *argonv1.Backup) string {
-			return fmt.Sprintf("%.26s (%.63s)", b.GetClusterId(), b.GetClusterName())
-		})
+		clusters := distinct(runs, (*argonv1.Backup).GetClusterId)
+		for i, id := range clusters {
+			last := retention.Latest(runs, func(b *argonv1.Backup) bool { return b.GetClusterId() == id })
+			clusters[i] = fmt.Sprintf("%.26s (%.63s, last run %s)", id, last.GetClusterName(), last.GetTime().AsTime().Format(time.RFC3339))
+		}
 		return nil, ops.Invalidf("the target has backups of several clusters: choose one of %s with --from-cluster", strings.Join(clusters, ", "))
 	case len(policies) > 1:
 		return nil, ops.Invalidf("the target has backups of several policies: specify one of %s", strings.Join(policies, ", "))

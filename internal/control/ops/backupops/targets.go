@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/dustin/go-humanize"
+	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -77,12 +78,15 @@ func (s Targets) CreateBackupTarget(ctx context.Context, req *argonv1.CreateBack
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.CreateBackupTargetResponse{Target: t, Created: created, Warnings: targetWarnings(st, req)}, nil
+	return &argonv1.CreateBackupTargetResponse{Target: t, Created: created, Warnings: append(targetWarnings(st, req), s.lockWarning(ctx, t)...)}, nil
 }
 
 func targetWarnings(st *catalog.State, req *argonv1.CreateBackupTargetRequest) (warnings []string) {
 	if target.IsDirectory(req.GetSpec()) && st.Servers.Len() > 1 {
 		warnings = append(warnings, req.GetSpec().GetUrl()+" must be the same directory on every server with the vote role, for example an NFS mount")
+	}
+	if target.IsDirectory(req.GetSpec()) && onSystemDisk(req.GetSpec().GetUrl()) {
+		warnings = append(warnings, req.GetSpec().GetUrl()+" is on this server's system disk, so the backups would be lost with the server")
 	}
 	for _, name := range []string{req.GetCredentialsSecret(), req.GetRecoveryKeySecret()} {
 		if name != "" {
@@ -90,6 +94,27 @@ func targetWarnings(st *catalog.State, req *argonv1.CreateBackupTargetRequest) (
 		}
 	}
 	return warnings
+}
+
+// lockWarning warns if a target lacks the Object Lock that its repository has had, as after a recovery.
+func (s Targets) lockWarning(ctx context.Context, t *argonv1.BackupTarget) (warnings []string) {
+	if _, err := s.Parts.CurrentState(ctx); err != nil || t.GetSpec().GetObjectLock() != nil || !backups.MayWrite(t) {
+		return nil
+	}
+	_ = withRepository(ctx, s.Parts, t, func(ctx context.Context, r *repo.Repository) error { // The target is usable without this check.
+		all, _, err := r.List(ctx)
+		if len(all) > 0 && all[len(all)-1].GetLockedUntil() != nil {
+			warnings = []string{"the existing backups have Object Lock, but new ones will not: set --object-lock on the target"}
+		}
+		return err
+	})
+	return warnings
+}
+
+// onSystemDisk reports whether a directory is in this server's root file system.
+func onSystemDisk(dir string) bool {
+	var root, own unix.Stat_t
+	return unix.Stat("/", &root) == nil && unix.Stat(dir, &own) == nil && root.Dev == own.Dev
 }
 
 // probe checks that a target's repository can be opened.

@@ -73,6 +73,8 @@ func checkSnapshotUsable(v *argonv1.Volume, s *argonv1.Snapshot) error {
 		return ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
 	case s.GetRemoving():
 		return ops.Errorf(ops.ReasonBeingRemoved, "%s is being removed", ops.Resource{Kind: "snapshot", Name: name})
+	case record.ForBackup(s): // A clone would keep it, outside the project's quota.
+		return ops.Errorf(ops.ReasonInUse, "%s belongs to a backup: take another snapshot", ops.Resource{Kind: "snapshot", Name: name})
 	case !record.Taken(s):
 		return ops.Errorf(ops.ReasonBusy, "%s is still being taken: try again", ops.Resource{Kind: "snapshot", Name: name})
 	}

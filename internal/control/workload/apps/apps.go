@@ -140,9 +140,12 @@ func NewVolume(st *catalog.State, want *argonv1.AppVolume, number uint32) *argon
 	return v
 }
 
+// InstancePlaceholder stands for the instance number in an app's spec.
+const InstancePlaceholder = "{instance}"
+
 // expandInstance replaces {instance} in text with the instance number.
 func expandInstance(text string, number uint32) string {
-	return strings.ReplaceAll(text, "{instance}", strconv.FormatUint(uint64(number), 10))
+	return strings.ReplaceAll(text, InstancePlaceholder, strconv.FormatUint(uint64(number), 10))
 }
 
 // ApplySpec updates an instance's record to the app's current revision. The instance keeps its

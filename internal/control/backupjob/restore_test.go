@@ -1,0 +1,78 @@
+package backupjob
+
+import (
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
+)
+
+func TestVolumeNames(t *testing.T) {
+	long := strings.Repeat("x", 60)
+	for _, tc := range []struct{ kind, to, volumes, want string }{
+		{"machine", "web", "web data", "web data"},
+		{"machine", "copy", "web web-tpm webcache", "copy copy-tpm copy-webcache"},
+		{"machine", long, "web web-firmware", long + " " + long[:54] + "-" + shortHash(long+"-firmware")},
+		{"app", "copy", "data web-data", "copy-data copy-web-data"},
+		{"app", "copy", "web-{instance} web-1", "copy-{instance} copy-1"},
+		{"share", "copy", "share-web", "share-copy"},
+	} {
+		r := &restorer{
+			backup: &argonv1.Backup{Subject: &argonv1.BackupSubject{Name: "web"}}, definition: &argonv1.BackupDefinition{},
+			to: &argonv1.BackupSubject{Kind: tc.kind, Name: tc.to},
+		}
+		names := strings.Fields(tc.volumes)
+		for _, name := range names {
+			r.definition.Volumes = append(r.definition.Volumes, &argonv1.Volume{Meta: &argonv1.Meta{Name: name}})
+		}
+		for i, name := range names {
+			names[i] = r.volumeName(name)
+		}
+		if got := strings.Join(names, " "); got != tc.want {
+			t.Errorf("%s with %s: got %s, want %s", tc.kind, tc.volumes, got, tc.want)
+		}
+	}
+}
+
+// replacePlan plans the volume step of an in-place restore of a stopped bus, and returns the new state.
+func replacePlan(t *testing.T, items ...*argonv1.BackupItem) *catalog.State {
+	t.Helper()
+	st, subject := opstest.NewState("a"), &argonv1.BackupSubject{Kind: "app", Name: "bus"}
+	old, spec := opstest.PutVolume(st, "data", "a"), &argonv1.MachineSpec{VolumeIds: []string{"data"}, Container: &argonv1.Container{Bus: true}}
+	st.Machines.Put("bus", &argonv1.Machine{Meta: &argonv1.Meta{Id: "bus", Name: "bus"}, Kind: record.KindContainer, Spec: spec, Assignment: &argonv1.Assignment{}})
+	p := &plan{
+		restorer: &restorer{
+			restoreJob: &restoreJob{job: &job{id: "job"}, options: &argonv1.RestoreOptions{Replace: true}},
+			backup:     &argonv1.Backup{Subject: subject, Items: items, AdminOnly: true}, to: subject,
+		},
+		txn: &catalog.Txn{}, old: backups.Workload{Volumes: []*argonv1.Volume{old}}, volumeIDs: map[string]string{}, users: map[string]*argonv1.Machine{},
+	}
+	staged := opstest.PutVolume(st, p.stagedName(old), "a")
+	staged.BackupJobId, staged.Meta.Revision, old.Meta.Revision = "job", 1, 1
+	if err := p.volume(st, old); err != nil {
+		t.Fatal(err)
+	}
+	st, _ = p.txn.Preview(st)
+	st.Machines.Delete("bus")
+	return st
+}
+
+func TestReplacedBusVolumeStaysReserved(t *testing.T) {
+	st := replacePlan(t, &argonv1.BackupItem{Type: record.ItemVolume, Name: "data", Blob: &argonv1.BackupBlob{}})
+	for v := range st.Volumes.Values() {
+		if v.GetMeta().GetName() == v.GetMeta().GetId() || !tenancy.HoldsMessages(st, v) || backups.Excluded(v) {
+			t.Errorf("want the volume renamed, reserved and not excluded: %v", v.GetMeta())
+		}
+	}
+}
+
+func TestReplaceKeepsExcludedVolume(t *testing.T) {
+	if name := replacePlan(t).Volumes.Get("data").GetMeta().GetName(); name != "data" {
+		t.Errorf("the only copy of the data was moved aside to %s", name)
+	}
+}
