@@ -116,9 +116,11 @@ func BenchmarkBackup(b *testing.B) {
 	compare("First backup", "create volume/data", "backup image")
 	c.write("data", spread(size, 5, size/500), image)
 	compare("1 % changed in 5 regions", "create volume/data", "backup image")
-	compare("Full restore", "restore volume/data --as copy", "restore latest --target restored")
-	c.argon("volume rm copy --yes")
-	must(b, os.RemoveAll(filepath.Join(dir, "restored")))
+	for range 3 { // Both are limited by the disk, whose speed varies.
+		compare("Full restore", "restore volume/data --as copy", "restore latest --target restored")
+		c.argon("volume rm copy --yes")
+		must(b, os.RemoveAll(filepath.Join(dir, "restored")))
+	}
 	c.write("data", spread(size, size/100/4096, 4096), image)
 	compare("1 % changed in scattered 4 KiB writes", "create volume/data", "backup image")
 }
@@ -145,9 +147,9 @@ func BenchmarkBackupClones(b *testing.B) {
 func BenchmarkBackupSparse(b *testing.B) {
 	c := newBackupBench(b)
 	c.argon("image import tiny %s", harness.TinyImage(b))
-	c.argon("machine create vm --image tiny --disk 1TiB --replicas 1 --memory 128MiB --publish 8080:80")
-	c.argon("machine stop vm --force")
+	c.argon("volume create vm --image tiny --size 1TiB --replicas 1")
 	c.write("vm", spread(1<<40, 2048, 1<<20)[1:])
+	c.argon("machine create vm --volume vm --memory 128MiB --publish 8080:80 --stopped")
 	boot := func(command string) {
 		start := time.Now()
 		c.argon("%s", command)
@@ -168,8 +170,8 @@ func BenchmarkBackupSparse(b *testing.B) {
 	peak("before the backup")
 	c.argon("backup create machine/vm")
 	peak("after the backup")
-	c.argon("machine rm vm --force --yes")
-	boot("backup restore machine/vm --live")
+	c.argon("machine stop vm --force")
+	boot("backup restore machine/vm --replace --live")
 	c.Eventually("the restore finishes", func() bool {
 		v, err := c.Volume(c.S(1), "vm")
 		return err == nil && v.GetVolume().GetRestore() == nil

@@ -102,6 +102,8 @@ func (f *Files) Snapshot(id uint32, generation uint64) error {
 		return err
 	}
 	f.prepared = nil
+	// Stamps that are predicted from writes before the snapshot would enlarge the next incremental backup.
+	f.recent.Store(nil)
 	for _, l := range c.layers[c.target:] {
 		l.dirty.Store(true)
 	}
