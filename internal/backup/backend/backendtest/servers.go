@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -108,10 +109,30 @@ func newS3(t testing.TB, address, caPEM string, options minio.Options) S3 {
 
 // FakeS3 starts an in-memory server with TLS. It has versioning, but neither access control nor Object Lock.
 func FakeS3(t testing.TB) S3 {
-	server := httptest.NewTLSServer(gofakes3.New(s3mem.New()).Server())
+	server := httptest.NewTLSServer(gofakes3.New(newestFirst{s3mem.New()}).Server())
 	t.Cleanup(server.Close)
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
 	return newS3(t, server.Listener.Addr().String(), string(ca), minio.Options{Secure: true, Transport: server.Client().Transport})
+}
+
+// newestFirst lists the versions of each object from the newest to the oldest, as S3 does. Package s3mem
+// uses the opposite order.
+type newestFirst struct{ *s3mem.Backend }
+
+func (b newestFirst) ListBucketVersions(bucket string, prefix *gofakes3.Prefix, page *gofakes3.ListBucketVersionsPage) (*gofakes3.ListBucketVersionsResult, error) {
+	result, err := b.Backend.ListBucketVersions(bucket, prefix, page)
+	if err != nil {
+		return nil, err
+	}
+	key := func(item gofakes3.VersionItem) string {
+		if marker, ok := item.(*gofakes3.DeleteMarker); ok {
+			return marker.Key
+		}
+		return item.(*gofakes3.Version).Key
+	}
+	slices.Reverse(result.Versions)
+	slices.SortStableFunc(result.Versions, func(a, b gofakes3.VersionItem) int { return strings.Compare(key(a), key(b)) })
+	return result, nil
 }
 
 // SeaweedFS starts the given weed binary.
