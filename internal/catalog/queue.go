@@ -6,6 +6,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 const (
@@ -13,21 +14,28 @@ const (
 	// during which the other events wait.
 	queuedEvents  = 256
 	appendTimeout = 10 * time.Second
+	// An append is tried several times, because etcd drops proposals during a leader change.
+	appendTries, appendPause = 3, time.Second
 	// finalFlushTimeout bounds the time to flush the queue on shutdown.
 	finalFlushTimeout = time.Second
 )
+
+// EventAppender is the part of Events that an EventQueue uses.
+type EventAppender interface {
+	Append(ctx context.Context, events ...*argonv1.Event) error
+}
 
 // EventQueue appends a server's events on behalf of callers that must not block on the catalog. It
 // is safe for concurrent use.
 type EventQueue struct {
 	serverID string
-	events   *Events
+	events   EventAppender
 	log      *slog.Logger
 	queue    chan *argonv1.Event
 }
 
 // NewEventQueue returns an empty queue. Call Run to append the queued events.
-func NewEventQueue(serverID string, events *Events, log *slog.Logger) *EventQueue {
+func NewEventQueue(serverID string, events EventAppender, log *slog.Logger) *EventQueue {
 	return &EventQueue{serverID: serverID, events: events, log: log, queue: make(chan *argonv1.Event, queuedEvents)}
 }
 
@@ -52,7 +60,7 @@ func (q *EventQueue) Run(ctx context.Context) error {
 		select {
 		case e := <-q.queue:
 			// Retry an append that ctx interrupted. A duplicate event is better than a lost one.
-			if err := q.append(ctx, e); err != nil && ctx.Err() != nil {
+			if err := q.appendWithRetries(ctx, e); err != nil && ctx.Err() != nil {
 				q.finish(ctx, e)
 				return nil
 			}
@@ -76,6 +84,14 @@ func (q *EventQueue) finish(ctx context.Context, events ...*argonv1.Event) {
 			events = []*argonv1.Event{e}
 		default:
 			return
+		}
+	}
+}
+
+func (q *EventQueue) appendWithRetries(ctx context.Context, e *argonv1.Event) error {
+	for try := 1; ; try++ {
+		if err := q.append(ctx, e); err == nil || try == appendTries || backoff.Sleep(ctx, appendPause) != nil {
+			return err
 		}
 	}
 }

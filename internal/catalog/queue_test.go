@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -33,4 +35,28 @@ func TestEventQueue(t *testing.T) {
 	if err != nil || len(list) != 2 || list[0].GetReason() != "first" || list[1].GetReason() != "second" {
 		t.Errorf("recorded %v, %v", list, err)
 	}
+}
+
+// flakyAppender fails its first call, and counts the events of later calls.
+type flakyAppender struct{ calls, appended int }
+
+func (f *flakyAppender) Append(_ context.Context, events ...*argonv1.Event) error {
+	if f.calls++; f.calls == 1 {
+		return context.DeadlineExceeded
+	}
+	f.appended += len(events)
+	return nil
+}
+
+func TestEventQueueRetries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		events := &flakyAppender{}
+		q := catalog.NewEventQueue("a", events, slog.New(slog.DiscardHandler))
+		q.Put(&argonv1.Event{Reason: "link-down"})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := q.Run(ctx); err != nil || events.appended != 1 {
+			t.Errorf("appended %d events, want 1: %v", events.appended, err)
+		}
+	})
 }
