@@ -332,7 +332,7 @@ func (f *fakeVolumes) Inspect(context.Context, *argonv1.Volume, *argonv1.Replica
 	return f.facts, f.err
 }
 
-func (f *fakeVolumes) OpenExternalSnapshot(context.Context, *argonv1.Volume, *argonv1.Snapshot, *argonv1.Snapshot) (ops.SnapshotView, error) {
+func (f *fakeVolumes) OpenExternalSnapshot(context.Context, *argonv1.Volume, *argonv1.Snapshot, *argonv1.Snapshot) (ops.ExternalSnapshotView, error) {
 	return nil, errors.ErrUnsupported
 }
 

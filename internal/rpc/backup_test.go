@@ -54,6 +54,7 @@ func TestBackupAccess(t *testing.T) {
 	tenant.ok("GetBackup", `{"name": %q}`, own)
 	tenant.fails("only a cluster admin", "RemoveBackup", `{"name": %q}`, own)
 	tenant.fails("only a cluster admin", "CreateBackup", `{"name": "cluster"}`)
+	tenant.fails("bandwidth limit", "CreateBackup", `{"name": "volume/db", "bytesPerSecond": 65536}`)
 	tenant.fails("must be in project shop", "CreateBackup", `{"name": "volume/lab/db"}`)
 	if tenant.ok("ListBackupTargets", `{}`).has(dir) || w.root.ok("ListBackupTargets", `{}`).has("ARGON1") {
 		t.Error("a response reveals the target's location or key")

@@ -45,7 +45,7 @@ func (c cephShare) checkVolumeBackup() {
 	_, _ = rand.Read(changed[1<<20:][:4096])
 	clear(changed[4<<20 : 8<<20]) // A whole RADOS object, which the clone has never written.
 	writeVolume(t, c.Cluster, s, "db", changed[:8<<20])
-	if read := c.backUp("volume/db").GetReadBytes(); read > 5<<20 {
+	if read := c.backUp("volume/db").GetReadBytes(); read > 8<<20 {
 		t.Errorf("the incremental backup read %d bytes", read)
 	}
 	c.Eventually("only the base of the next backup is kept", func() bool {

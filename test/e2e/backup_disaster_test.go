@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -89,6 +90,63 @@ func TestBackupApp(t *testing.T) {
 	other.contains(shareView(other.Cluster, other.s, "home").GetAddresses(), fmt.Sprint(shareView(c.Cluster, c.s, "home").GetAddresses()))
 }
 
+// TestRecoverRelatedApps recovers jobs that use a service's volume, and a member of its messaging group.
+func TestRecoverRelatedApps(t *testing.T) {
+	t.Parallel()
+	harness.NeedRoot(t)
+	site := devcluster.Options{Servers: 1, Netns: true}
+	c := newBackupCluster(t, site)
+	const volume = " --volume data:/data,size=64MiB"
+	for _, job := range []string{"seed", "init"} {
+		c.do("app run --job "+job+volume, harness.Program(t), "--", "add", "/data/number")
+	}
+	c.do("app run web --depends-on init:completed --allow-messaging member --publish 8081:80"+volume, harness.Program(t))
+	c.do("app run member --messaging-group web", harness.Program(t))
+	c.expectPage("/file/data/number", " 2 <nil>")
+	c.do("backup policy create nightly --schedule @yearly")
+	c.do("backup policy run nightly")
+	c.contains(c.job("create app/seed").GetWarnings(), "volume data is not in this backup")
+
+	other := c.another(site)
+	other.job("restore app/seed") // The stopped job must not create an empty volume.
+	other.contains(other.job("recover").GetWarnings(), "newer manual backups")
+	other.expectPage("/file/data/number", " 3 <nil>") // Only the job that web depends on has run again.
+	other.Running(other.s, "member-1")
+	other.do("app rm seed --yes")
+	other.job("restore app/seed") // A stopped job can be restored while web uses the volume.
+}
+
+// TestBackupResumesAfterUpdate checks that a resumed job does not combine old data with a new definition.
+func TestBackupResumesAfterUpdate(t *testing.T) {
+	t.Parallel()
+	harness.NeedRoot(t)
+	c := newBackupCluster(t, devcluster.Options{Servers: 1, Netns: true})
+	startShop(c)
+	c.do("backup target set offsite --bandwidth 64KiB")
+	j := c.AwaitBackupJob(c.s, c.job("create app/web --no-wait"), uploading)
+	c.do("backup target set offsite --bandwidth 1GiB")
+	c.do("app update web --env SCHEMA=2")
+	c.expectPage("/add", "2")
+	must(t, c.s.Reload())
+	c.contains(c.AwaitBackupJob(c.s, j, nil).GetState(), "SUCCEEDED")
+	c.do("app stop web")
+	c.job("restore app/web --replace")
+	c.expectPage("/add", "3")
+}
+
+// migrateWhileFrozen moves a machine away from the server that has frozen its file systems and would thaw them.
+func (c *backupCluster) migrateWhileFrozen(name string) {
+	home := c.ByName(c.Running(c.s, name))
+	ctx, thaw := context.WithCancel(c.t.Context())
+	defer thaw()
+	frozen, err := c.API(home).Machines.QuiesceMachine(ctx, connect.NewRequest(&argonv1.QuiesceMachineRequest{Name: name}))
+	must(c.t, err)
+	if !frozen.Receive() {
+		c.t.Fatalf("freeze machine %s: %v", name, frozen.Err())
+	}
+	c.Migrate(c.s, name, c.Other(home.Name))
+}
+
 // TestBackupDisaster backs up PostgreSQL in a Debian machine under load, an app and a share. It destroys
 // the cluster, and recovers everything in a new one from the target and the key.
 func TestBackupDisaster(t *testing.T) {
@@ -117,7 +175,10 @@ func TestBackupDisaster(t *testing.T) {
 	defer stop()
 	c.do("backup policy create nightly --schedule @yearly --select env=prod")
 	var committed int64
-	for range 2 { // The second backup is incremental.
+	for round := range 2 { // The second backup is incremental.
+		if round == 1 {
+			c.migrateWhileFrozen("db")
+		}
 		start := db.confirmed.Load()
 		c.Eventually("transactions are committed", func() bool { return db.confirmed.Load() > start+200 })
 		committed = db.confirmed.Load()

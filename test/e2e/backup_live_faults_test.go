@@ -72,3 +72,24 @@ func TestLiveRestoreKeepsWrites(t *testing.T) {
 		t.Error("the last chunk was not restored")
 	}
 }
+
+// TestLiveRestoreWithDamage expects the job to report a missing chunk, and lets the restore finish without it.
+func TestLiveRestoreWithDamage(t *testing.T) {
+	t.Parallel()
+	c := newBackupCluster(t, devcluster.Options{Servers: 1})
+	c.do("volume create disk --size 8MiB --replicas 1")
+	data := make([]byte, 2<<20)
+	_, _ = rand.Read(data[1<<20:])
+	writeVolume(t, c.Cluster, c.s, "disk", data)
+	c.do("machine create vm --volume disk --memory 128MiB --stopped")
+	c.fails("volume set disk --allow-damage", "has no live restore")
+	c.job("create machine/vm")
+	chunks, _ := c.target.Chunks(1 << 20)
+	must(t, os.Remove(chunks[0]))
+
+	j := c.AwaitBackupJob(c.s, c.job("restore machine/vm --replace --live --no-wait"), nil)
+	c.contains(j.GetResult(), "volume set disk --allow-damage")
+	c.Running(c.s, "vm")
+	c.do("volume set disk --allow-damage")
+	c.Eventually("the lost range is listed", func() bool { return strings.Contains(c.do("volume show disk"), "bytes 1048576-2097151 may be missing") })
+}

@@ -175,6 +175,8 @@ func checkDamageRepair(c *backupCluster) {
 	c.do("backup policy rm nightly")
 }
 
+func uploading(j *argonv1.BackupJob) bool { return j.GetProgress().GetDoneBytes() > 0 }
+
 // TestBackupServerLoss kills the server of a running backup. The job must resume elsewhere from the same
 // snapshot, and the next backup must still be incremental.
 func TestBackupServerLoss(t *testing.T) {
@@ -183,8 +185,8 @@ func TestBackupServerLoss(t *testing.T) {
 	data := make([]byte, 8<<20)
 	c.do("volume create data --size 8MiB")
 	c.fill("data", data)
-	uploading := func(j *argonv1.BackupJob) bool { return j.GetProgress().GetDoneBytes() > 0 }
 	j := c.AwaitBackupJob(c.s, c.job("create volume/data --bandwidth 64KiB --no-wait"), uploading)
+	c.fails("volume rename data other", "a backup is in progress")
 	c.do("backup job cancel", j.GetMeta().GetName())
 	c.contains(c.AwaitBackupJob(c.s, j, nil).GetState(), "CANCELED")
 	c.expectNoLeftovers()
@@ -274,6 +276,27 @@ func TestBackupMachine(t *testing.T) {
 		t.Errorf("found count %d, want at least %d; NICs are %s and %s, and were %s", now.Found, before.Count, nics(machine), nics("twin"), addresses)
 	}
 	c.expectNoLeftovers()
+}
+
+// TestBackupStaysIncremental checks that neither a live migration nor a restart causes a full read.
+func TestBackupStaysIncremental(t *testing.T) {
+	t.Parallel()
+	c := newBackupCluster(t, devcluster.Options{Servers: 2})
+	startCounter(t, c.Cluster, "2")
+	guestReport(c.Cluster, c.s)
+	full := c.job("create machine/" + machine).GetReadBytes()
+	c.Migrate(c.s, machine, c.Other(c.Running(c.s, machine)))
+	c.do("machine stop --force", machine)
+	c.do("machine start", machine)
+	before := guestReport(c.Cluster, c.s)
+	if read := c.job("create machine/" + machine).GetReadBytes(); read > full/2 {
+		t.Errorf("the second backup read %d of %d bytes", read, full)
+	}
+	c.do("machine rm --force --yes", machine)
+	c.job("restore machine/" + machine)
+	if now := guestReport(c.Cluster, c.s); now.Found < before.Count {
+		t.Errorf("found count %d, want at least %d", now.Found, before.Count)
+	}
 }
 
 // TestRestoreWithoutSpace restores into a cluster whose disk is too small.

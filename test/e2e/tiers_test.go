@@ -49,7 +49,9 @@ var longTier = []string{
 	// Network options, with keepalived, ufw and firewalld.
 	"TestPortOptions", "TestOverlayMTU", "TestKeepalived", "TestHostFirewalls",
 	// Faults during a live restore.
-	"TestLiveRestoreKeepsWrites",
+	"TestLiveRestoreKeepsWrites", "TestLiveRestoreWithDamage",
+	// Less common cases of backups, each with its own clusters.
+	"TestBackupStaysIncremental", "TestBackupResumesAfterUpdate", "TestRecoverRelatedApps",
 	// Shares in Ceph.
 	"TestCephShare", "TestCephShareFailover", "TestCephShareSuites", "TestCephShareOnDebian",
 	// Several power cycles of a whole cluster.

@@ -4,15 +4,16 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
 // A machine with UEFI and Secure Boot boots a signed operating system. The guest stores values in
 // the firmware and in the TPM. Those values must survive a migration and a server failure, and must
-// be restored with a checkpoint.
+// be restored with a checkpoint and from a backup.
 func TestUEFI(t *testing.T) {
 	t.Parallel()
-	c := clusters.Get(t, harness.Loopback)
+	c := harness.Up(t, devcluster.Options{Servers: 3})
 	s := c.S(1)
 	c.Argon(s, "image", "import", "uefi", harness.UEFIImage(t))
 	c.Argon(s, "machine", "create", machine, "--image", "uefi", "--replicas", "3", "--secure-boot", "on", "--tpm", "on",
@@ -63,5 +64,14 @@ func TestUEFI(t *testing.T) {
 	c.Alive(s, c.S(2))
 	c.Argon(s, "machine", "stop", machine, "--force")
 	c.Argon(s, "machine", "resume", machine, "--from", "then")
+	says(recall, "1:kept1")
+
+	c.NewBackupTarget()
+	c.Argon(s, "backup", "create", "machine/"+machine)
+	remember("3")
+	c.Argon(s, "machine", "stop", machine, "--force")
+	c.Argon(s, "backup", "restore", "machine/"+machine, "--replace")
+	w = c.Watch(port, c.Servers()...)
+	booted()
 	says(recall, "1:kept1")
 }

@@ -100,10 +100,12 @@ test("a project admin cancels, makes, restores, browses and removes a backup", a
   createUser("erin", "admin");
   await page.goto("/volumes/default/data");
   await submit(page, { User: "erin", Password: password });
-  await perform(page, "Back up", { Target: "offsite", "Bandwidth limit": "64KiB" });
+  argon("backup", "target", "set", "offsite", "--bandwidth", "64KiB");
+  await perform(page, "Back up", { Target: "offsite" });
   await expect(page.getByRole("progressbar")).toBeVisible();
   await perform(page, "Cancel job");
   await expectState(page, "canceled");
+  argon("backup", "target", "set", "offsite", "--bandwidth", "1GiB");
   await page.goBack();
   await perform(page, "Back up", { Target: "offsite", Comment: markup });
   await expectSuccess(page);

@@ -1101,9 +1101,12 @@ type BackupJob struct {
 	ReadBytes         uint64              `protobuf:"varint,28,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
 	UploadedBytes     uint64              `protobuf:"varint,29,opt,name=uploaded_bytes,json=uploadedBytes,proto3" json:"uploaded_bytes,omitempty"`
 	// Why a running job makes no progress.
-	Problem       string `protobuf:"bytes,30,opt,name=problem,proto3" json:"problem,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Problem string `protobuf:"bytes,30,opt,name=problem,proto3" json:"problem,omitempty"`
+	// Identifies the subject's definition at the time of the snapshots. A later attempt reuses the
+	// snapshots only if the definition is still the same.
+	DefinitionVersion string `protobuf:"bytes,31,opt,name=definition_version,json=definitionVersion,proto3" json:"definition_version,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *BackupJob) Reset() {
@@ -1342,6 +1345,13 @@ func (x *BackupJob) GetUploadedBytes() uint64 {
 func (x *BackupJob) GetProblem() string {
 	if x != nil {
 		return x.Problem
+	}
+	return ""
+}
+
+func (x *BackupJob) GetDefinitionVersion() string {
+	if x != nil {
+		return x.DefinitionVersion
 	}
 	return ""
 }
@@ -1637,7 +1647,7 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\x06source\x18\x05 \x01(\tR\x06source\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x06 \x01(\x04R\n" +
-	"generation\"\xa8\t\n" +
+	"generation\"\xd7\t\n" +
 	"\tBackupJob\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12+\n" +
 	"\x04type\x18\x02 \x01(\x0e2\x17.argon.v1.BackupJobTypeR\x04type\x12\x16\n" +
@@ -1673,7 +1683,8 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"read_bytes\x18\x1c \x01(\x04R\treadBytes\x12%\n" +
 	"\x0euploaded_bytes\x18\x1d \x01(\x04R\ruploadedBytes\x12\x18\n" +
-	"\aproblem\x18\x1e \x01(\tR\aproblem\"\xc2\x01\n" +
+	"\aproblem\x18\x1e \x01(\tR\aproblem\x12-\n" +
+	"\x12definition_version\x18\x1f \x01(\tR\x11definitionVersion\"\xc2\x01\n" +
 	"\x0eBackupJobEntry\x12\x1b\n" +
 	"\tbackup_id\x18\x01 \x01(\tR\bbackupId\x121\n" +
 	"\asubject\x18\x02 \x01(\v2\x17.argon.v1.BackupSubjectR\asubject\x12.\n" +

@@ -1493,7 +1493,7 @@ type CreateBackupRequest struct {
 	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
 	// Include the memory of a running machine.
 	Memory bool `protobuf:"varint,3,opt,name=memory,proto3" json:"memory,omitempty"`
-	// A bandwidth limit. Only a cluster admin may exceed the target's limit.
+	// Overrides the target's bandwidth limit. Only a cluster admin may set it.
 	BytesPerSecond uint64 `protobuf:"varint,4,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
 	Comment        string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
 	unknownFields  protoimpl.UnknownFields

@@ -542,8 +542,8 @@ type Volume struct {
 	// The restore job that is filling this volume. If the job ends without handing the volume over, the
 	// controller removes the volume.
 	BackupJobId string `protobuf:"bytes,31,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
-	// Changes whenever the volume may have lost writes, as after the promotion of a stale replica.
-	// Generation stamps do not show such a loss, so the next backup reads the whole volume.
+	// Changes whenever the volume may have lost writes, as after the promotion of a stale replica, and
+	// when a scrub repairs it. Generation stamps show neither, so the next backup reads the whole volume.
 	HistoryId uint64 `protobuf:"varint,32,opt,name=history_id,json=historyId,proto3" json:"history_id,omitempty"`
 	// The ID of the volume that this one was restored from. Guests see that volume's serial number.
 	OriginalId string `protobuf:"bytes,33,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`

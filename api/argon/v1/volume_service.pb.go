@@ -1237,7 +1237,9 @@ type SetVolumeRequest struct {
 	DeletionProtection *bool `protobuf:"varint,40,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
 	// The volume's new name. Empty leaves the name unchanged. A volume that an app mounts cannot be
 	// renamed, because apps refer to volumes by name.
-	NewName       string `protobuf:"bytes,41,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
+	NewName string `protobuf:"bytes,41,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
+	// Let an unfinished restore write zeros in place of the damaged chunks of its backup.
+	AllowDamage   bool `protobuf:"varint,42,opt,name=allow_damage,json=allowDamage,proto3" json:"allow_damage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1326,6 +1328,13 @@ func (x *SetVolumeRequest) GetNewName() string {
 		return x.NewName
 	}
 	return ""
+}
+
+func (x *SetVolumeRequest) GetAllowDamage() bool {
+	if x != nil {
+		return x.AllowDamage
+	}
+	return false
 }
 
 type SetVolumeResponse struct {
@@ -2295,7 +2304,7 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"\x94\x03\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"\xb7\x03\n" +
 	"\x10SetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\x06labels\x18\x14 \x03(\v2&.argon.v1.SetVolumeRequest.LabelsEntryR\x06labels\x12#\n" +
@@ -2304,7 +2313,8 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x1a\n" +
 	"\breplicas\x18\x04 \x01(\rR\breplicas\x124\n" +
 	"\x13deletion_protection\x18( \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x12\x19\n" +
-	"\bnew_name\x18) \x01(\tR\anewName\x1a9\n" +
+	"\bnew_name\x18) \x01(\tR\anewName\x12!\n" +
+	"\fallow_damage\x18* \x01(\bR\vallowDamage\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +

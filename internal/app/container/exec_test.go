@@ -114,8 +114,7 @@ func TestTerminal(t *testing.T) {
 func TestExecEnds(t *testing.T) {
 	h := newHost(t)
 	c := h.run(t, shell("sleep 3600"))
-	// Each call passes a different duration so that its sleep process can be identified. This is
-	// needed because the sleep process of the first call outlives its shell.
+	// Each call passes a different duration so that its sleep process can be identified.
 	run := func(ctx context.Context, seconds string) chan error {
 		ended := make(chan error, 1)
 		go func() {
@@ -134,7 +133,7 @@ func TestExecEnds(t *testing.T) {
 	if err := <-ended; !errors.Is(err, context.Canceled) {
 		t.Errorf("after cancellation: got %v, want context.Canceled", err)
 	}
-	eventually(t, "the shell has exited", func() bool { return len(pids(t, "sleep 36001")) == 0 })
+	eventually(t, "the shell and its child have exited", func() bool { return len(pids(t, "sleep 36001"))+len(pids(t, "sleep\x0036001")) == 0 })
 	ended = run(t.Context(), "36002")
 	if err := c.Kill(t.Context()); err != nil {
 		t.Fatal(err)

@@ -42,7 +42,7 @@ const (
 	maxConfigSize = 4 << 10
 
 	// concurrency is the number of requests that one operation keeps in flight.
-	concurrency = 16
+	concurrency = 10
 )
 
 // Errors on which callers branch.

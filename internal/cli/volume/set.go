@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
@@ -21,6 +22,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 	var removeOnlyOn []string
 	var replicas uint32
 	var labels cliflag.Labels
+	var allowDamage bool
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change a volume's replica count, placement or labels",
@@ -45,7 +47,8 @@ from the volume.`,
 	cliflag.AddProtectionChange(cmd)
 	labels.Add(cmd)
 	cmd.Flags().Uint32Var(&replicas, "replicas", 0, "number of replicas: 1, 2 or 3")
-	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", "replicas", "label", cliflag.ProtectionFlag)
+	cmd.Flags().BoolVar(&allowDamage, "allow-damage", false, "finish a stalled live restore with zeros in place of the backup's damaged chunks")
+	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", "replicas", "label", "allow-damage", cliflag.ProtectionFlag)
 	cmd.PreRunE = cliflag.CheckChangedReplicas(&replicas)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		now, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: args[0]})
@@ -65,6 +68,12 @@ from the volume.`,
 		}
 		proto.Merge(want, &argonv1.Storage{ServerLabels: requested.GetServerLabels()})
 		req := &argonv1.SetVolumeRequest{Name: args[0], Storage: want, Replicas: replicas, DeletionProtection: cliflag.ProtectionChange(cmd), Revision: v.GetMeta().GetRevision()}
+		if allowDamage {
+			req.AllowDamage = true
+			if !slices.ContainsFunc([]string{"class", "only-on", "remove-only-on"}, cmd.Flags().Changed) {
+				req.Storage, req.Revision = nil, 0 // The restore's progress keeps changing the record.
+			}
+		}
 		if req.Labels, req.RemoveLabels, err = labels.Read(cmd); err != nil {
 			return err
 		}

@@ -355,3 +355,15 @@ func TestRestoreProgress(t *testing.T) {
 		}
 	}
 }
+
+func TestRepairChangesHistoryID(t *testing.T) {
+	for historyID, allowed := range map[uint64]bool{100: true, 99: false} {
+		st := fixture()
+		repair := func(v *volume) {
+			v.Generation, v.HistoryId, v.Scrub = 100, historyID, &argonv1.Scrub{Requested: 1, Finished: 1, Repaired: 1}
+		}
+		if _, err := checkUpdate(st, "me", []named{edit(&st.Volumes, "v-me", repair)}); (err == nil) != allowed {
+			t.Errorf("history ID %d: got %v, want allowed = %v", historyID, err, allowed)
+		}
+	}
+}

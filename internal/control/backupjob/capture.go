@@ -63,6 +63,8 @@ type capture struct {
 	// files is the name of the subvolume snapshot of a share in CephFS.
 	files       string
 	consistency consistency
+	// redefined is set if the definition has changed since the snapshots were taken.
+	redefined bool
 }
 
 // time returns the time of the earliest snapshot, or now if there is none.
@@ -75,9 +77,11 @@ func (c *capture) time(now time.Time) *timestamppb.Timestamp {
 	return timestamppb.New(now)
 }
 
-// complete reports whether every volume has its snapshot, and all come from one run of takeSnapshots.
+// complete reports whether every volume has its snapshot, and all come from one run of takeSnapshots
+// with the current definition.
 func (c *capture) complete() bool {
-	return c.consistency.level != 0 && !slices.ContainsFunc(c.snapshots, func(s snapshot) bool { return !record.Taken(s.Snapshot) || s.GetRemoving() })
+	return c.consistency.level != 0 && !c.redefined &&
+		!slices.ContainsFunc(c.snapshots, func(s snapshot) bool { return !record.Taken(s.Snapshot) || s.GetRemoving() })
 }
 
 // capture returns the snapshots of an earlier attempt if they are complete, and otherwise takes new ones.
@@ -99,7 +103,7 @@ func (j *job) capture(ctx context.Context) (*capture, error) {
 		return nil, err
 	}
 	if c, err = j.findCapture(ctx); err == nil && !c.complete() {
-		err = ops.Errorf(ops.ReasonConflict, "the volumes of %s changed while their snapshots were taken", record.FormatSubject(j.spec.GetSubject()))
+		err = ops.Errorf(ops.ReasonConflict, "%s changed while its snapshots were taken", record.FormatSubject(j.spec.GetSubject()))
 	}
 	return c, err
 }
@@ -120,6 +124,8 @@ func (j *job) findCapture(ctx context.Context) (*capture, error) {
 			c.Volumes = append(c.Volumes, st.Volumes.Get(cp.GetMemoryVolumeId()))
 		}
 	}
+	// A checkpoint has its own copy of the definition.
+	c.redefined = c.checkpoint == nil && own.GetDefinitionVersion() != definitionVersion(st, c.Workload)
 	for _, v := range c.Data() {
 		s := record.Snapshot(v, c.checkpoint.GetSnapshots()[v.GetMeta().GetId()])
 		if i := slices.IndexFunc(v.GetSnapshots(), j.owns); i >= 0 && s == nil {
@@ -171,6 +177,7 @@ func (j *job) takeSnapshots(ctx context.Context) error {
 		j.releaseSnapshots(st, txn, false)
 		return cmp.Or(err, j.edit(st, txn, func(r *argonv1.BackupJob) {
 			r.Consistency, r.AfterHookDue = 0, len(w.App.GetSpec().GetBackupHooks().GetAfter()) > 0
+			r.DefinitionVersion = definitionVersion(st, w)
 		}))
 	})
 	if err != nil {

@@ -3,6 +3,7 @@ package backupjob
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -58,12 +59,35 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *argonv1.Backup
 			return nil, err
 		}
 	}
+	j.warnOfOmissions(c)
+	return d, nil
+}
+
+// warnOfOmissions reports the volumes that the workload uses, but whose data the backup lacks.
+func (j *job) warnOfOmissions(c *capture) {
 	for _, v := range c.Volumes {
 		if !slices.Contains(c.Data(), v) {
 			j.warnf("volume %s is excluded, and would be restored empty", v.GetMeta().GetName())
 		}
 	}
-	return d, nil
+	for _, mount := range c.App.GetSpec().GetVolumes() {
+		v := catalog.Named(&c.state.Volumes, apps.VolumeName(mount, 1))
+		if v != nil && !record.IsShare(c.App) && !slices.Contains(c.Volumes, v) {
+			j.warnf("volume %s is not in this backup, because it belongs to another workload", v.GetMeta().GetName())
+		}
+	}
+}
+
+// definitionVersion returns a value that changes with the parts of a workload's definition on which its
+// data may depend, such as its image and its secrets.
+func definitionVersion(st *catalog.State, w backups.Workload) string {
+	// The specs come from the catalog, so they can be encoded.
+	spec, _ := proto.MarshalOptions{Deterministic: true}.Marshal(&argonv1.AppSpec{Template: w.Spec(), Volumes: w.App.GetSpec().GetVolumes()})
+	parts := []string{string(spec)}
+	for _, use := range w.Spec().GetContainer().GetSecrets() {
+		parts = append(parts, fmt.Sprint(secret.Latest(catalog.Named(&st.Secrets, use.GetName()))))
+	}
+	return shortHash(parts...)
 }
 
 // addSecret adds a version of a secret, or the latest if version is 0. s may be nil.

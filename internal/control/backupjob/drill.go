@@ -3,6 +3,7 @@ package backupjob
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -43,7 +44,8 @@ func (j *job) drill(ctx context.Context) (string, error) {
 	err = j.restoreEntries(ctx, func(r *restoreJob) error {
 		j.meter.set("waiting for the workloads to start", 0, 0)
 		deadline := time.Now().Add(j.spec.GetStartTimeout().AsDuration())
-		return r.forEach(ctx, func(e *restorer, ctx context.Context) error { return e.awaitStart(ctx, deadline) }, catalog.KindMachine, catalog.KindApp, backups.KindShare)
+		workloads := ofKinds(r.entries, catalog.KindMachine, catalog.KindApp, backups.KindShare)
+		return r.forEach(ctx, workloads, func(e *restorer, ctx context.Context) error { return e.awaitStart(ctx, deadline) })
 	})
 	if err != nil {
 		return "", err
@@ -125,15 +127,16 @@ func (j *job) removeDrill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	var failures []error
 	for p := range st.Projects.Values() {
 		if name := p.GetMeta().GetName(); p.GetMeta().GetLabels()[backups.LabelDrill] == j.id {
 			j.meter.set("removing the copies", 0, 0)
 			if err := j.removeProject(ops.WithProject(ctx, name), st.In(name)); err != nil {
-				return ops.Errorf(ops.ReasonBusy, "remove the drill's project %s: %w", name, err)
+				failures = append(failures, ops.Errorf(ops.ReasonBusy, "remove the drill's project %s: %w", name, err))
 			}
 		}
 	}
-	return nil
+	return errors.Join(failures...)
 }
 
 // removeProject removes the selected project and its contents, dependents first.

@@ -31,6 +31,9 @@ const (
 	// transientLimit is how long a step is retried while the cluster is recovering from a failure.
 	transientLimit = 5 * time.Minute
 	retryPause     = 2 * time.Second
+	// A step that fails after running for recoveredAfter has met a new outage, for which transientLimit
+	// starts again. maxOutages ends a step that always fails late.
+	recoveredAfter, maxOutages = 2 * time.Minute, 5
 	// A scheduled backup is tried scheduledTries times, because nobody is there to start it again.
 	scheduledTries, scheduledPause = 3, 30 * time.Second
 
@@ -136,12 +139,17 @@ func (j *job) closeSession(s *repo.Session) {
 // retry repeats an idempotent step while it fails because of a passing condition in the cluster.
 func (j *job) retry(ctx context.Context, step func(context.Context) error) error {
 	var deadline time.Time
-	for {
+	for outages := 0; ; {
+		start := time.Now()
 		err := step(ctx)
-		if deadline = cmp.Or(deadline, time.Now().Add(transientLimit)); !isTransient(err) || time.Now().After(deadline) {
+		if !isTransient(err) {
 			return err
 		}
-		if j.pause(ctx, retryPause, err) != nil {
+		if outages == 0 || time.Since(start) >= recoveredAfter {
+			outages++
+			deadline = time.Now().Add(transientLimit)
+		}
+		if outages > maxOutages || time.Now().After(deadline) || j.pause(ctx, retryPause, err) != nil {
 			return err
 		}
 	}

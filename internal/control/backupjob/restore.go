@@ -91,26 +91,27 @@ func (j *job) restoreEntries(ctx context.Context, created func(*restoreJob) erro
 		r.entries = append(r.entries, &restorer{restoreJob: r, index: i, to: to})
 	}
 	j.meter.set("restoring", 0, 0)
-	err := r.forEach(ctx, (*restorer).load)
-	for _, kinds := range [][]string{{catalog.KindCluster}, {backups.KindShare, catalog.KindVolume}, {catalog.KindMachine, catalog.KindApp}} {
-		err = cmp.Or(err, r.forEach(ctx, (*restorer).restore, kinds...))
-	}
-	if err != nil {
+	if err := r.forEach(ctx, r.entries, (*restorer).load); err != nil {
 		return err
+	}
+	for _, stage := range inStages(r.entries) {
+		if err := r.forEach(ctx, stage, (*restorer).restore); err != nil {
+			return err
+		}
 	}
 	r.finishRules(ctx)
 	if err := created(r); err != nil || !r.options.GetLive() {
 		return err
 	}
-	return r.forEach(ctx, (*restorer).awaitLive, catalog.KindMachine)
+	return r.forEach(ctx, ofKinds(r.entries, catalog.KindMachine), (*restorer).awaitLive)
 }
 
-// forEach runs a step for the entries of the given kinds, or of all kinds, that have not failed.
-func (r *restoreJob) forEach(ctx context.Context, step func(*restorer, context.Context) error, kinds ...string) error {
+// forEach runs a step concurrently for the entries that have not failed.
+func (r *restoreJob) forEach(ctx context.Context, entries []*restorer, step func(*restorer, context.Context) error) error {
 	var steps errgroup.Group
 	steps.SetLimit(parallelRestores)
-	for _, e := range r.entries {
-		if ctx.Err() != nil || e.entry().GetError() != "" || !ops.MatchesAny(e.to.GetKind(), kinds) {
+	for _, e := range entries {
+		if ctx.Err() != nil || e.entry().GetError() != "" {
 			continue
 		}
 		steps.Go(func() error {
@@ -249,6 +250,7 @@ func (r *restorer) restore(ctx context.Context) error {
 	case r.to.GetKind() == catalog.KindCluster:
 		return r.restoreCluster(ctx)
 	case r.entry().GetRestored():
+		r.resumeRules(ctx, st)
 		return nil
 	case r.spec.GetType() == record.JobRecover && st.ProjectByKey(r.to.GetProject()).GetMeta().GetId() != r.backup.GetProjectId():
 		return otherProjectError(r.to.GetProject())

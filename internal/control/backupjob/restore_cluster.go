@@ -104,7 +104,7 @@ func (r *restorer) shareNetworks(ctx context.Context, st *catalog.State, saved *
 			spec.NetworkIds = append(spec.NetworkIds, n.GetMeta().GetName())
 		}
 	}
-	if p := st.Projects.Get(saved.GetMeta().GetId()); len(spec.GetNetworkIds()) > 0 && p.GetMeta().GetCreatedRevision() > r.spec.GetMeta().GetCreatedRevision() {
+	if p := st.Projects.Get(saved.GetMeta().GetId()); len(spec.GetNetworkIds()) > 0 && r.createdDuringJob(p) {
 		_, err = accessops.Access{Parts: r.Parts}.SetProject(ctx, &argonv1.SetProjectRequest{Name: p.GetMeta().GetName(), Spec: spec})
 	}
 	return err

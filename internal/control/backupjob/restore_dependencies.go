@@ -84,16 +84,39 @@ func (r *restorer) createNetwork(ctx context.Context, st *catalog.State, saved *
 			return ops.PrefixError("create a network for the workload", err)
 		}
 	}
-	// An earlier attempt may have created the network, but not its rules.
-	if created := n == nil || n.GetMeta().GetCreatedRevision() > r.spec.GetMeta().GetCreatedRevision(); created && r.spec.GetType() == record.JobRestore {
-		for _, rule := range r.definition.GetFirewallRules() {
-			if rule.GetSpec().GetNetworkId() == saved.GetMeta().GetId() {
-				r.addRule(r.to.GetProject(), rule)
-			}
-		}
-		r.createRulesLocked(ctx)
+	if n == nil || r.createdDuringJob(n) { // An earlier attempt may have created the network, but not its rules.
+		r.restoreRules(ctx, saved)
 	}
 	return nil
+}
+
+func (j *job) createdDuringJob(r record.Named) bool {
+	return r.GetMeta().GetCreatedRevision() > j.spec.GetMeta().GetCreatedRevision()
+}
+
+// restoreRules creates or queues the firewall rules of a new network. A recovery takes them from the
+// cluster's configuration instead. The caller must hold r.shared.
+func (r *restorer) restoreRules(ctx context.Context, saved *argonv1.Network) {
+	if r.spec.GetType() != record.JobRestore {
+		return
+	}
+	for _, rule := range r.definition.GetFirewallRules() {
+		if rule.GetSpec().GetNetworkId() == saved.GetMeta().GetId() {
+			r.addRule(r.to.GetProject(), rule)
+		}
+	}
+	r.createRulesLocked(ctx)
+}
+
+// resumeRules restores the rules that an earlier attempt may still have had queued after its commit.
+func (r *restorer) resumeRules(ctx context.Context, st *catalog.State) {
+	r.shared.Lock()
+	defer r.shared.Unlock()
+	for _, saved := range r.neededNetworks() {
+		if r.createdDuringJob(tenancy.Network(st, saved.GetMeta().GetName())) {
+			r.restoreRules(ctx, saved)
+		}
+	}
 }
 
 // newNetwork creates a network with its former subnets if possible, and otherwise with free ones.

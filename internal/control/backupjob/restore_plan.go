@@ -253,6 +253,8 @@ func (p *plan) app(st *catalog.State) (err error) {
 	case saved.GetDesired() != desiredRunning || p.options.GetStopped():
 	case job != nil && job.GetSchedule() == "" && !p.isAwaited():
 		p.notef("the job is stopped, so that it does not run a second time")
+	case job != nil && saved.GetRun() > 0 && p.lacksVolume(st, saved):
+		p.notef("the job is stopped, because it mounts a volume that is backed up with another app: restore that app, and then start the job")
 	default:
 		g.Desired = desiredRunning
 	}
@@ -268,6 +270,13 @@ func (p *plan) app(st *catalog.State) (err error) {
 	p.adaptSpec(st, g.GetSpec().GetTemplate())
 	p.instanceAddresses(st, g)
 	return appops.PlanRestore(st, p.txn, p.old.App, g, p.Now())
+}
+
+// lacksVolume reports whether an app mounts a volume that neither its backup nor the cluster has.
+func (p *plan) lacksVolume(st *catalog.State, saved *argonv1.App) bool {
+	return slices.ContainsFunc(saved.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool {
+		return catalog.Named(&st.Volumes, p.volumeName(apps.VolumeName(mount, 1))) == nil
+	})
 }
 
 // matchVolume updates the storage settings that an app's spec states to those of the restored volume.

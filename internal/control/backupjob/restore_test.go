@@ -1,6 +1,7 @@
 package backupjob
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -74,5 +75,27 @@ func TestReplacedBusVolumeStaysReserved(t *testing.T) {
 func TestReplaceKeepsExcludedVolume(t *testing.T) {
 	if name := replacePlan(t).Volumes.Get("data").GetMeta().GetName(); name != "data" {
 		t.Errorf("the only copy of the data was moved aside to %s", name)
+	}
+}
+
+func TestRestoreOrder(t *testing.T) {
+	app := func(name, group, mount string, volumes ...*argonv1.Volume) *restorer {
+		spec := &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: mount}}, Template: &argonv1.MachineSpec{Container: &argonv1.Container{MessagingGroup: group}}}
+		return &restorer{to: &argonv1.BackupSubject{Kind: "app", Name: name}, definition: &argonv1.BackupDefinition{App: &argonv1.App{Spec: spec}, Volumes: volumes}}
+	}
+	entries := []*restorer{
+		app("init", "", "db-{instance}"), app("db", "owner", "db-1", &argonv1.Volume{Meta: &argonv1.Meta{Name: "db-1"}}), app("owner", "owner", ""),
+		app("ping", "pong", ""), app("pong", "ping", ""), {to: &argonv1.BackupSubject{Kind: "share", Name: "home"}},
+	}
+	var got [][]string
+	for _, stage := range inStages(entries) {
+		var names []string
+		for _, e := range stage {
+			names = append(names, e.to.GetName())
+		}
+		got = append(got, names)
+	}
+	if want := "[[] [home] [owner] [db] [init] [ping pong]]"; fmt.Sprint(got) != want {
+		t.Errorf("got stages %v, want %s", got, want)
 	}
 }

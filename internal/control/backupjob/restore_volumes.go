@@ -170,7 +170,13 @@ func (r *restorer) awaitLive(ctx context.Context) error {
 		}
 		var pending int64
 		for _, v := range w.Volumes {
-			if pending += bytesToCopy(v); v.GetRestore() == nil && len(v.GetLostRanges()) > 0 {
+			if name := v.GetMeta().GetName(); v.GetRestore().GetDamaged() {
+				r.requestVerification(ctx)
+				return false, ops.Errorf(ops.ReasonDamaged, "volume %s: %s: the guest waits for this data: repair the target, or accept zeros with: argon volume set %s --allow-damage",
+					name, v.GetRestore().GetProblem(), name)
+			}
+			pending += bytesToCopy(v)
+			if v.GetRestore() == nil && len(v.GetLostRanges()) > 0 {
 				r.notef("%s", describeLoss(v))
 				err = cmp.Or(err, r.checkNoLoss(v))
 			}

@@ -67,8 +67,10 @@ func (j *job) openExternal(ctx context.Context, s snapshot, previous *argonv1.Ba
 	}
 	source := repo.Source{Size: int64(s.GetSizeBytes()), Read: func(_ context.Context, p []byte, off int64) error { return view.ReadAt(p, off) }}
 	chunks := repo.NewBitmap(source.Size)
-	if err := view.Changed(base.GetGeneration(), 0, source.Size, repo.ChunkSize, chunks); err != nil {
-		return source, nil, errors.Join(err, view.Close())
+	for _, r := range view.Written() { // Comparing the data instead would bypass the bandwidth limit.
+		for off := r.Start - r.Start%repo.ChunkSize; off < min(r.End, source.Size); off += repo.ChunkSize {
+			chunks.Set(off)
+		}
 	}
 	if base == nil {
 		source.Data = chunks

@@ -128,7 +128,9 @@ func TestWarnings(t *testing.T) {
 	if old := OldJobs(st); len(old) != keptJobs || slices.Contains(old, j) {
 		t.Errorf("%d jobs are old, want %d without the one that causes a warning", len(old), keptJobs)
 	}
-	putJob(st, "db", record.JobSucceeded).Policy = ""
+	putJob(st, "db", record.JobSucceeded).Policy = "" // A recovery would ignore this manual backup.
+	expect(t, Warnings(st, at(15)), key, "backup-failed/backup/t/volume/db")
+	putJob(st, "db", record.JobSucceeded)
 	expect(t, Warnings(st, at(15)), key, "")
 	expect(t, Warnings(st, at(39)), key, "backup-overdue/nightly")
 }
@@ -163,4 +165,31 @@ func TestOneProjectLeavesSlots(t *testing.T) {
 		putJob(st, strconv.Itoa(i), record.JobQueued).Subject.Project = project
 	}
 	expect(t, Assign(st, at(2)), func(j *argonv1.BackupJob) string { return j.GetSubject().GetProject() }, "shop lab")
+}
+
+func TestEachVolumeHasOneOwner(t *testing.T) {
+	st := testState()
+	for _, name := range []string{"db-1", "db-2", "db-3"} {
+		opstest.PutVolume(st, name, "a")
+	}
+	perInstance := []*argonv1.AppVolume{{Name: "db-{instance}"}}
+	for name, spec := range map[string]*argonv1.AppSpec{
+		"cleanup": {Job: &argonv1.Job{Tasks: 2}, Volumes: perInstance},
+		"db":      {Instances: 1, Volumes: perInstance},
+		"other":   {Instances: 1, Volumes: []*argonv1.AppVolume{{Name: "db-3"}}},
+	} {
+		st.Apps.Put(name, &argonv1.App{Meta: meta(name), Spec: spec})
+	}
+	volumes := func(app string) string { return fmt.Sprint(ops.NamesOf(appVolumes(st, st.Apps.Get(app)))) }
+	expect(t, []string{"cleanup", "db", "other"}, volumes, "[] [db-1 db-2] [db-3]")
+}
+
+func TestPartialVerificationKeepsWarning(t *testing.T) {
+	st := testState()
+	whole, partial := putJob(st, "", record.JobFailed), putJob(st, "", record.JobSucceeded)
+	for _, j := range []*argonv1.BackupJob{whole, partial} {
+		j.Type, j.Policy, j.Subject = record.JobVerify, "", nil
+	}
+	partial.Entries = []*argonv1.BackupJobEntry{{BackupId: "intact"}}
+	expect(t, Warnings(st, at(3)), func(w apiview.Warning) string { return w.Key }, "backup-failed/verify/t")
 }

@@ -66,11 +66,17 @@ func MayDelete(t *argonv1.BackupTarget) bool { return MayWrite(t) && !t.GetSpec(
 type Purpose struct {
 	Type                    argonv1.BackupJobType
 	Target, Policy, Subject string
+	// BackupID is set for the verification of a single backup, which does not replace that of the target.
+	BackupID string
 }
 
 // PurposeOf returns a job's purpose.
 func PurposeOf(j *argonv1.BackupJob) Purpose {
-	return Purpose{j.GetType(), j.GetTarget(), j.GetPolicy(), record.FormatSubject(j.GetSubject())}
+	p := Purpose{Type: j.GetType(), Target: j.GetTarget(), Policy: j.GetPolicy(), Subject: record.FormatSubject(j.GetSubject())}
+	if j.GetType() == record.JobVerify && len(j.GetEntries()) > 0 {
+		p.BackupID = j.GetEntries()[0].GetBackupId()
+	}
+	return p
 }
 
 // Status summarizes the jobs of one purpose. Each field may be nil.

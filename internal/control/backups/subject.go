@@ -6,7 +6,6 @@ package backups
 import (
 	"cmp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -113,7 +112,7 @@ func isUserVolume(v *argonv1.Volume) bool {
 func appVolumes(st *catalog.State, g *argonv1.App) (list []*argonv1.Volume) {
 	for _, mount := range g.GetSpec().GetVolumes() {
 		for _, v := range mountedVolumes(st, g, mount) {
-			if !slices.Contains(list, v) && (isService(g) || ownedByJob(st, g, v.GetMeta().GetName())) {
+			if !slices.Contains(list, v) && ownsVolume(st, g, v) {
 				list = append(list, v)
 			}
 		}
@@ -133,10 +132,8 @@ func mountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume)
 	}
 	for name, v := range ops.ByNames(&st.InProjectOf(g).Volumes, prefix)("") {
 		ofMachine := slices.ContainsFunc(slices.Collect(st.MachinesOf(v.GetMeta().GetId())), func(m *argonv1.Machine) bool { return m.GetInstanceOf() == nil })
-		for end := len(prefix) + 1; end <= len(name) && isUserVolume(v) && !ofMachine; end++ {
-			if number, err := strconv.ParseUint(name[len(prefix):end], 10, 16); err == nil && apps.VolumeName(mount, uint32(number)) == name {
-				list = append(list, v)
-			}
+		if apps.MatchesVolume(mount, name) && isUserVolume(v) && !ofMachine {
+			list = append(list, v)
 		}
 	}
 	return list
@@ -144,10 +141,36 @@ func mountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume)
 
 func isService(g *argonv1.App) bool { return g.GetSpec().GetJob() == nil }
 
-// ownedByJob reports whether g is the first of the jobs that mount a volume, and no service mounts it.
-func ownedByJob(st *catalog.State, g *argonv1.App, volume string) bool {
-	users := apps.Mounting(st.InProjectOf(g), volume)
-	return len(users) == 0 || users[0].GetMeta().GetId() == g.GetMeta().GetId() && !slices.ContainsFunc(users, isService)
+// ownsVolume reports whether a volume that matches one of g's mounts is backed up with g. A service
+// takes precedence over a job, and a current instance over an absent one. The older app wins a tie.
+func ownsVolume(st *catalog.State, g *argonv1.App, v *argonv1.Volume) bool {
+	id, name := g.GetMeta().GetId(), v.GetMeta().GetName()
+	for m := range st.MachinesOf(v.GetMeta().GetId()) { // The usual case needs no search through all apps.
+		if user := st.Apps.Get(m.GetInstanceOf().GetAppId()); user != nil && isService(user) && matchesVolume(user, name) {
+			return user.GetMeta().GetId() == id
+		}
+	}
+	st = st.InProjectOf(g)
+	mounting := apps.Mounting(st, name)
+	precedence := func(app *argonv1.App) (n int) {
+		if isService(app) {
+			n += 2
+		}
+		if slices.Contains(mounting, app) {
+			n++
+		}
+		return n
+	}
+	for other := range st.Apps.InProject() {
+		if matchesVolume(other, name) && cmp.Or(precedence(other)-precedence(g), cmp.Compare(id, other.GetMeta().GetId())) > 0 {
+			return false
+		}
+	}
+	return true
+}
+
+func matchesVolume(g *argonv1.App, volume string) bool {
+	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool { return apps.MatchesVolume(mount, volume) })
 }
 
 // Data returns the volumes whose content a backup stores.

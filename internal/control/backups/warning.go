@@ -89,19 +89,20 @@ func recentManual(st *catalog.State, j *argonv1.BackupJob, now time.Time) bool {
 	return j.GetType() == record.JobDrill || j.GetType() == record.JobBackup && j.GetPolicy() == "" && err == nil
 }
 
-// superseded reports whether a later job has done the work of a failed one.
+// superseded reports whether a policy has done the work of a failed manual job. A manual backup does not
+// supersede a policy's, because a recovery ignores it.
 func superseded(st *catalog.State, statuses map[Purpose]Status, failed *argonv1.BackupJob) bool {
-	succeeded := func(policy string) bool {
-		purpose := PurposeOf(failed)
-		purpose.Policy = policy
-		return statuses[purpose].LastSuccess.GetMeta().GetCreatedRevision() > failed.GetMeta().GetCreatedRevision()
+	if failed.GetPolicy() != "" {
+		return false
 	}
+	purpose := PurposeOf(failed)
 	for p := range st.BackupPolicies.Values() {
-		if failed.GetPolicy() == "" && succeeded(p.GetMeta().GetName()) {
+		purpose.Policy = p.GetMeta().GetName()
+		if statuses[purpose].LastSuccess.GetMeta().GetCreatedRevision() > failed.GetMeta().GetCreatedRevision() {
 			return true
 		}
 	}
-	return succeeded("")
+	return false
 }
 
 // NextRun returns the time at which a policy runs next, or the zero time if it is paused.

@@ -148,7 +148,14 @@ type Volumes interface {
 	OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (SnapshotView, error)
 	// OpenExternalSnapshot opens a snapshot in a Ceph store until ctx is done. The view reports the
 	// changes since base, or all data if base is nil.
-	OpenExternalSnapshot(ctx context.Context, v *argonv1.Volume, snapshot, base *argonv1.Snapshot) (SnapshotView, error)
+	OpenExternalSnapshot(ctx context.Context, v *argonv1.Volume, snapshot, base *argonv1.Snapshot) (ExternalSnapshotView, error)
+}
+
+// ExternalSnapshotView provides access to a snapshot in a Ceph store.
+type ExternalSnapshotView interface {
+	SnapshotView
+	// Written returns a superset of the changed ranges, in order, without reading any data.
+	Written() []volume.Range
 }
 
 // SnapshotView provides access to a snapshot as one replica stores it. If the snapshot is removed,

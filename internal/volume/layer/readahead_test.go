@@ -93,3 +93,26 @@ func TestStampsOfRecentWrites(t *testing.T) {
 		}
 	}
 }
+
+// Stamps in advance would make an incremental backup read regions that were written only before the
+// previous backup's snapshot.
+func TestNoAdvanceStampsAcrossSnapshot(t *testing.T) {
+	const region = 64 << 10
+	f := withRegions(t, region, 512)
+	offset := func(n int64) int64 { return n * 37 % rowsPerPage * region }
+	write := func(regions int64, generation uint64) {
+		for n := range regions {
+			if err := f.Write(make([]byte, 4096), offset(n), generation); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	write(40, 2)
+	if err := f.Snapshot(1, 3); err != nil {
+		t.Fatal(err)
+	}
+	write(10, 3)
+	if f.Ready(offset(39), 4096, 3) {
+		t.Error("a region was stamped although it has not been written since the snapshot")
+	}
+}

@@ -179,6 +179,9 @@ func applyUpdates(v *argonv1.Volume, p Proposal, now time.Time) {
 		done := proto.CloneOf(s)
 		done.Requested, done.FinishedAt = max(v.GetScrub().GetRequested(), s.GetFinished()), timestamppb.New(now)
 		v.Scrub = done
+		if done.GetRepaired() > 0 { // A backup may have read the corrupt data, which the next one must not inherit.
+			v.HistoryId = v.GetGeneration()
+		}
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 
 const (
 	// queueDepth is the number of chunks in flight for one request, or for one background copy.
-	queueDepth = 16
+	queueDepth = 10
 	// sharedSlots limits a server's chunks in flight, separately for requests and background copies.
 	// Each volume has one more slot of either kind, so that stalled volumes cannot starve the others.
 	sharedSlots = 32
@@ -149,7 +149,7 @@ func (a *attachment) copyChunk(chunk volume.Range) error {
 		}
 		buf := a.env.buffers.Get().(*[chunkSize]byte)
 		err := a.env.Source.ReadChunk(a.ctx, a.record, buf[:chunk.Len()], chunk.Start)
-		lost := errors.Is(err, volume.ErrDamaged) && a.record.GetRestore().GetAllowDamage()
+		lost := errors.Is(err, volume.ErrDamaged) && a.allowsDamage()
 		if lost {
 			clear(buf[:])
 		} else if err != nil {
@@ -167,4 +167,10 @@ func (a *attachment) copyChunk(chunk volume.Range) error {
 		a.progress.setCopied(chunk, lost)
 		return nil
 	})
+}
+
+// allowsDamage reports whether the user accepts zeros for damaged chunks. The user may decide that
+// while the volume is attached.
+func (a *attachment) allowsDamage() bool {
+	return a.record.GetRestore().GetAllowDamage() || a.env.View.Volume(a.record.GetMeta().GetId()).GetRestore().GetAllowDamage()
 }

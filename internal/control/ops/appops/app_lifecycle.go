@@ -110,7 +110,7 @@ func checkVolumeUser(st *catalog.State, g *argonv1.App, volume string, user *arg
 				return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another volume", is, volume, resourceOf(other))
 			}
 		}
-	case st.Apps.Has(id) || job.GetSchedule() != "" || listsApp(owner.GetSpec().GetDependsOn(), is.Name):
+	case st.Apps.Has(id), g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_STOPPED, job.GetSchedule() != "", listsApp(owner.GetSpec().GetDependsOn(), is.Name):
 		// The job need not run now. Its next run waits for the volume.
 	case owner.GetSpec().GetJob() == nil && owner.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING:
 		return ops.Errorf(ops.ReasonInUse, "%s: volume %s is in use by %s: stop that app first, or use a clone of the volume", is, volume, resourceOf(owner))

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -295,15 +294,15 @@ func (s Backups) CreateBackup(ctx context.Context, req *argonv1.CreateBackupRequ
 
 func checkBackup(st *catalog.State, t *argonv1.BackupTarget, subject *argonv1.BackupSubject, req *argonv1.CreateBackupRequest, admin bool) error {
 	w, err := backups.Find(st, subject)
-	switch limit := t.GetSpec().GetBytesPerSecond(); {
+	switch {
 	case !admin && subject.GetName() != "" && subject.GetProject() != st.Project():
 		return ops.Errorf(ops.ReasonNotAllowed, "the subject must be in project %s", record.ProjectName(st.Project()))
+	case !admin && req.GetBytesPerSecond() != 0: // A slow backup would block the scheduled ones of its subject.
+		return ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may override the target's bandwidth limit")
 	case err != nil:
 		return err
 	case !admin && w.AdminOnly(st):
 		return ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may back up %s", req.GetName())
-	case !admin && limit != 0 && req.GetBytesPerSecond() > limit:
-		return ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may exceed the target's bandwidth limit of %s/s", humanize.IBytes(limit))
 	case req.GetMemory() && !record.Running(w.Machine):
 		return ops.Errorf(ops.ReasonUnsuitable, "%s is not a running machine, so its memory cannot be backed up", req.GetName())
 	case req.GetMemory() && len(w.Data()) < len(w.Volumes):

@@ -178,12 +178,19 @@ func addEntries(j *argonv1.BackupJob, config *argonv1.BackupDefinition, all []*a
 	for _, p := range config.GetProjects() {
 		projectIDs[p.GetMeta().GetName()] = p.GetMeta().GetId()
 	}
+	var newerManual []string
 	for _, subject := range config.GetCovered() {
 		name := record.FormatSubject(subject)
 		b := retention.Latest(bySubject[name], func(b *argonv1.Backup) bool {
 			return b.GetPolicy() != "" && b.GetProjectId() == projectIDs[subject.GetProject()]
 		})
-		switch delete(bySubject, name); {
+		if slices.ContainsFunc(bySubject[name], func(other *argonv1.Backup) bool {
+			return other.GetPolicy() == "" && other.GetSequence() > b.GetSequence()
+		}) {
+			newerManual = append(newerManual, name)
+		}
+		delete(bySubject, name)
+		switch {
 		case subject.GetKind() == catalog.KindCluster:
 		case b == nil:
 			j.Entries = append(j.Entries, &argonv1.BackupJobEntry{Subject: subject, Error: "no policy has made a backup of it"})
@@ -192,6 +199,9 @@ func addEntries(j *argonv1.BackupJob, config *argonv1.BackupDefinition, all []*a
 		default:
 			j.Entries = append(j.Entries, entryOf(b))
 		}
+	}
+	if len(newerManual) > 0 {
+		j.Warnings = append(j.Warnings, "ignored the newer manual backups of "+describe.Names("subject", newerManual))
 	}
 	if len(bySubject) > 0 && j.GetType() == record.JobRecover {
 		j.Warnings = append(j.Warnings, "the target also has backups of "+describe.Names("subject", slices.Sorted(maps.Keys(bySubject)))+", which the policy did not cover")

@@ -73,6 +73,9 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	}
 	ops.SetProtection(m.GetMeta(), req.DeletionProtection)
 	if to := req.GetNewName(); to != "" && to != name {
+		if err := ops.CheckRenamable(st, catalog.KindMachine, m.GetMeta()); err != nil {
+			return nil, err
+		}
 		if err := ops.CheckName("machine", to); err != nil {
 			return nil, err
 		}

@@ -68,7 +68,7 @@ func rename(st *catalog.State, v *argonv1.Volume, to string) error {
 		return nil
 	}
 	what := "rename volume " + name
-	if err := cmp.Or(checkNewName(st, to), CheckNotInternal(st, v, what)); err != nil {
+	if err := cmp.Or(checkNewName(st, to), CheckNotInternal(st, v, what), ops.CheckRenamable(st, catalog.KindVolume, v.GetMeta())); err != nil {
 		return err
 	}
 	if v.GetTemporaryFor() != nil {

@@ -29,11 +29,17 @@ func (s Volumes) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (
 			return err
 		}
 		ops.SetProtection(v.GetMeta(), req.DeletionProtection)
+		if req.GetAllowDamage() {
+			if err := allowDamage(v); err != nil {
+				return err
+			}
+		}
 		if requestsMove(v, req) {
 			return planMove(st, v, req, s.Parts.Now())
 		}
 		replicas := cmp.Or(req.GetReplicas(), v.GetDesiredReplicas())
-		setsOthers := req.GetNewName() != "" || req.DeletionProtection != nil || req.GetReplicas() != 0 || len(req.GetLabels())+len(req.GetRemoveLabels()) > 0
+		setsOthers := req.GetNewName() != "" || req.DeletionProtection != nil || req.GetReplicas() != 0 || req.GetAllowDamage() ||
+			len(req.GetLabels())+len(req.GetRemoveLabels()) > 0
 		if req.GetStorage() == nil && setsOthers {
 			return setReplicas(st, v, replicas)
 		}
@@ -143,4 +149,13 @@ func inheritStorage(has *argonv1.Storage, was, now map[string]string) (next *arg
 		}
 	}
 	return next, ""
+}
+
+// allowDamage lets a live restore finish although its backup is damaged.
+func allowDamage(v *argonv1.Volume) error {
+	if !v.GetRestore().GetDamaged() || v.GetBackupJobId() != "" {
+		return ops.Errorf(ops.ReasonUnsuitable, "volume %s has no live restore that is waiting for damaged data", v.GetMeta().GetName())
+	}
+	v.Restore.AllowDamage = true
+	return nil
 }

@@ -3,6 +3,8 @@ package apps
 import (
 	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -75,4 +77,20 @@ func Mounting(st *catalog.State, volume string) (list []*argonv1.App) {
 		}
 	}
 	return list
+}
+
+// MatchesVolume reports whether a mount refers to the named volume for some instance number, even if
+// the app has no such instance.
+func MatchesVolume(mount *argonv1.AppVolume, volume string) bool {
+	prefix, _, perInstance := strings.Cut(mount.GetName(), InstancePlaceholder)
+	if !perInstance {
+		return volume == prefix
+	}
+	rest, ok := strings.CutPrefix(volume, prefix)
+	for digits := 1; ok && digits <= len(rest); digits++ {
+		if number, err := strconv.ParseUint(rest[:digits], 10, 16); err == nil && VolumeName(mount, uint32(number)) == volume {
+			return true
+		}
+	}
+	return false
 }

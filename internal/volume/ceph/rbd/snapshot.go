@@ -171,6 +171,10 @@ func (s *Store) OpenSnapshot(ctx context.Context, v *argonv1.Volume, snapshot, b
 // ReadAt implements stream.Snapshot.
 func (s *Snapshot) ReadAt(p []byte, off int64) error { return s.data.read(p, off) }
 
+// Written returns the ranges that were written since the base, or that have data if there is no base.
+// Unlike Changed, it reads no data.
+func (s *Snapshot) Written() []volume.Range { return s.ranges }
+
 // Changed implements stream.Snapshot for the base that was given to OpenSnapshot. It omits ranges
 // that were rewritten with the same data, so that a volume counts as unmodified after a rollback.
 func (s *Snapshot) Changed(_ uint64, off, n, grain int64, bits []byte) error {

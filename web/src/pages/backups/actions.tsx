@@ -27,7 +27,7 @@ export function backUp(kind: string, subject: { name: string; project: string },
     fields: {
       target: targetField(project),
       comment: { label: "Comment", flag: "comment" },
-      bandwidth: bandwidthField("Target's limit"),
+      bandwidth: { ...bandwidthField("Target's limit"), when: isClusterAdmin },
       memory: { label: "Include memory", type: "checkbox", flag: "memory", when: () => running },
     },
     command: () => ["backup", "create", name],

@@ -115,6 +115,13 @@ function volumeActions(volume: Live<"volume">): Actions {
       request: (v) => ({ name, newName: v.name }),
       done: () => leave(pathOf("volumes", volume), "/storage"),
     }),
+    !!record.restore?.damaged &&
+      action(rpc.volume.setVolume, {
+        ...on(volume, "Finish restore with damage", "volume set"),
+        danger: "The damaged chunks of the backup are replaced with zeros.",
+        command: () => ["volume", "set", name, "--allow-damage"],
+        request: () => ({ name, allowDamage: true }),
+      }),
     action(rpc.volume.scrubVolume, { ...on(volume, "Scrub", "volume scrub"), immediate: true }),
     action(rpc.volume.removeVolume, {
       ...removal(volume, "volume", `All data on this ${bytes(record.sizeBytes)} volume is lost.`),
