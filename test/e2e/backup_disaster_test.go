@@ -109,11 +109,17 @@ func TestRecoverRelatedApps(t *testing.T) {
 
 	other := c.another(site)
 	other.job("restore app/seed") // The stopped job must not create an empty volume.
+	other.contains(other.job("restore app/member --as alone --stopped").GetWarnings(), "not in the messaging group")
 	other.contains(other.job("recover").GetWarnings(), "newer manual backups")
 	other.expectPage("/file/data/number", " 3 <nil>") // Only the job that web depends on has run again.
 	other.Running(other.s, "member-1")
 	other.do("app rm seed --yes")
 	other.job("restore app/seed") // A stopped job can be restored while web uses the volume.
+
+	c.do("app update member --depends-on seed:completed --no-wait")
+	c.do("backup policy run nightly")
+	other.do("app rm seed --yes")
+	other.contains(other.job("recover").GetWarnings(), "volume data is in use by app web")
 }
 
 // TestBackupResumesAfterUpdate checks that a resumed job does not combine old data with a new definition.

@@ -88,7 +88,7 @@ func TestLiveRestoreWithDamage(t *testing.T) {
 	must(t, os.Remove(chunks[0]))
 
 	j := c.AwaitBackupJob(c.s, c.job("restore machine/vm --replace --live --no-wait"), nil)
-	c.contains(j.GetResult(), "volume set disk --allow-damage")
+	c.contains(j.GetResult(), "set --allow-damage on the volume")
 	c.Running(c.s, "vm")
 	c.do("volume set disk --allow-damage")
 	c.Eventually("the lost range is listed", func() bool { return strings.Contains(c.do("volume show disk"), "bytes 1048576-2097151 may be missing") })

@@ -31,8 +31,8 @@ const (
 	// transientLimit is how long a step is retried while the cluster is recovering from a failure.
 	transientLimit = 5 * time.Minute
 	retryPause     = 2 * time.Second
-	// A step that fails after running for recoveredAfter has met a new outage, for which transientLimit
-	// starts again. maxOutages ends a step that always fails late.
+	// The retry deadline is reset if a step ran for at least recoveredAfter before it failed. maxOutages
+	// limits the number of resets.
 	recoveredAfter, maxOutages = 2 * time.Minute, 5
 	// A scheduled backup is tried scheduledTries times, because nobody is there to start it again.
 	scheduledTries, scheduledPause = 3, 30 * time.Second

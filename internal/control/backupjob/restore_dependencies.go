@@ -108,7 +108,7 @@ func (r *restorer) restoreRules(ctx context.Context, saved *argonv1.Network) {
 	r.createRulesLocked(ctx)
 }
 
-// resumeRules restores the rules that an earlier attempt may still have had queued after its commit.
+// resumeRules creates the firewall rules that were pending when an earlier attempt ended.
 func (r *restorer) resumeRules(ctx context.Context, st *catalog.State) {
 	r.shared.Lock()
 	defer r.shared.Unlock()

@@ -14,7 +14,7 @@ func ofKinds(entries []*restorer, kinds ...string) []*restorer {
 }
 
 // inStages divides entries into stages, so that each entry requires only entries of earlier stages.
-// Entries that require each other share the last stage.
+// The entries of a dependency cycle, and their dependents, share the last stage.
 func inStages(entries []*restorer) [][]*restorer {
 	stages := [][]*restorer{ofKinds(entries, catalog.KindCluster), ofKinds(entries, backups.KindShare, catalog.KindVolume)}
 	pending := ofKinds(entries, catalog.KindMachine, catalog.KindApp)
@@ -44,7 +44,7 @@ func (r *restorer) requires(other *restorer) bool {
 	spec := r.definition.GetApp().GetSpec()
 	for _, mount := range spec.GetVolumes() {
 		for _, v := range other.definition.GetVolumes() {
-			if apps.MatchesVolume(mount, v.GetMeta().GetName()) {
+			if spec.GetJob() != nil && apps.MatchesVolume(mount, v.GetMeta().GetName()) {
 				return true
 			}
 		}

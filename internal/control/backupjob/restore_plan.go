@@ -253,8 +253,8 @@ func (p *plan) app(st *catalog.State) (err error) {
 	case saved.GetDesired() != desiredRunning || p.options.GetStopped():
 	case job != nil && job.GetSchedule() == "" && !p.isAwaited():
 		p.notef("the job is stopped, so that it does not run a second time")
-	case job != nil && saved.GetRun() > 0 && p.lacksVolume(st, saved):
-		p.notef("the job is stopped, because it mounts a volume that is backed up with another app: restore that app, and then start the job")
+	case p.lacksVolume(st, saved):
+		p.notef("the job is stopped, because it mounts a volume that is not in its backup: starting the job creates that volume empty, unless you restore the volume first")
 	default:
 		g.Desired = desiredRunning
 	}
@@ -269,13 +269,32 @@ func (p *plan) app(st *catalog.State) (err error) {
 	}
 	p.adaptSpec(st, g.GetSpec().GetTemplate())
 	p.instanceAddresses(st, g)
-	return appops.PlanRestore(st, p.txn, p.old.App, g, p.Now())
+	p.leaveMissingGroup(st, g.GetSpec().GetTemplate().GetContainer())
+	err = appops.PlanRestore(st, p.txn, p.old.App, g, p.Now())
+	if reasonOf(err) == ops.ReasonInUse && g.GetSpec().GetJob() != nil && g.GetDesired() == desiredRunning {
+		p.notef("the job is stopped, and the apps that depend on it wait until you start it: %v", err)
+		g.Desired = desiredStopped
+		return appops.PlanRestore(st, p.txn, p.old.App, g, p.Now())
+	}
+	return err
 }
 
-// lacksVolume reports whether an app mounts a volume that neither its backup nor the cluster has.
+// leaveMissingGroup takes a new app out of a messaging group whose owner neither exists nor is being restored.
+func (p *plan) leaveMissingGroup(st *catalog.State, c *argonv1.Container) {
+	owner := &argonv1.BackupSubject{Kind: catalog.KindApp, Name: c.GetMessagingGroup(), Project: p.to.GetProject()}
+	if owner.GetName() == "" || p.old.App != nil || catalog.Named(&st.Apps, owner.GetName()) != nil {
+		return
+	}
+	if !slices.ContainsFunc(p.entries, func(e *restorer) bool { return proto.Equal(e.to, owner) }) {
+		p.notef("the app is not in the messaging group of app %s, which does not exist here", owner.GetName())
+		c.MessagingGroup = ""
+	}
+}
+
+// lacksVolume reports whether a job mounts a volume that neither its backup nor the cluster has.
 func (p *plan) lacksVolume(st *catalog.State, saved *argonv1.App) bool {
-	return slices.ContainsFunc(saved.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool {
-		return catalog.Named(&st.Volumes, p.volumeName(apps.VolumeName(mount, 1))) == nil
+	return slices.ContainsFunc(jobVolumeNames(saved), func(name string) bool {
+		return catalog.Named(&st.Volumes, p.volumeName(name)) == nil
 	})
 }
 

@@ -84,9 +84,11 @@ func TestRestoreOrder(t *testing.T) {
 		return &restorer{to: &argonv1.BackupSubject{Kind: "app", Name: name}, definition: &argonv1.BackupDefinition{App: &argonv1.App{Spec: spec}, Volumes: volumes}}
 	}
 	entries := []*restorer{
-		app("init", "", "db-{instance}"), app("db", "owner", "db-1", &argonv1.Volume{Meta: &argonv1.Meta{Name: "db-1"}}), app("owner", "owner", ""),
-		app("ping", "pong", ""), app("pong", "ping", ""), {to: &argonv1.BackupSubject{Kind: "share", Name: "home"}},
+		app("init", "", "db-{instance}"), app("db", "owner", "db-1", &argonv1.Volume{Meta: &argonv1.Meta{Name: "db-1"}}), app("owner", "owner", "db-{instance}"),
+		app("ping", "pong", ""), app("pong", "ping", ""),
+		{to: &argonv1.BackupSubject{Kind: "share", Name: "home"}},
 	}
+	entries[0].definition.App.Spec.Job = &argonv1.Job{Tasks: 1}
 	var got [][]string
 	for _, stage := range inStages(entries) {
 		var names []string

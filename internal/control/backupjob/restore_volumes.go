@@ -66,7 +66,7 @@ func (r *restorer) staged(st *catalog.State, saved *argonv1.Volume) (*argonv1.Vo
 // checkNoLoss returns an error if a volume lacks data although the user has not accepted that.
 func (r *restorer) checkNoLoss(v *argonv1.Volume) error {
 	if len(v.GetLostRanges()) > 0 && !r.options.GetAllowDamage() {
-		return fmt.Errorf("volume %s may be incomplete, because a recovery of the catalog interrupted its restore", v.GetMeta().GetName())
+		return fmt.Errorf("volume %s may be incomplete: its backup is damaged, or a recovery of the catalog interrupted its restore", v.GetMeta().GetName())
 	}
 	return nil
 }
@@ -170,10 +170,10 @@ func (r *restorer) awaitLive(ctx context.Context) error {
 		}
 		var pending int64
 		for _, v := range w.Volumes {
-			if name := v.GetMeta().GetName(); v.GetRestore().GetDamaged() {
+			if v.GetRestore().GetDamaged() {
 				r.requestVerification(ctx)
-				return false, ops.Errorf(ops.ReasonDamaged, "volume %s: %s: the guest waits for this data: repair the target, or accept zeros with: argon volume set %s --allow-damage",
-					name, v.GetRestore().GetProblem(), name)
+				return false, ops.Errorf(ops.ReasonDamaged, "volume %s: %s; the guest waits for this data until you repair the target or set --allow-damage on the volume",
+					record.QualifiedName(v), v.GetRestore().GetProblem())
 			}
 			pending += bytesToCopy(v)
 			if v.GetRestore() == nil && len(v.GetLostRanges()) > 0 {

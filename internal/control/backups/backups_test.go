@@ -169,19 +169,20 @@ func TestOneProjectLeavesSlots(t *testing.T) {
 
 func TestEachVolumeHasOneOwner(t *testing.T) {
 	st := testState()
-	for _, name := range []string{"db-1", "db-2", "db-3"} {
+	for _, name := range []string{"db-1", "db-2", "db-3", "db-2024"} {
 		opstest.PutVolume(st, name, "a")
 	}
 	perInstance := []*argonv1.AppVolume{{Name: "db-{instance}"}}
 	for name, spec := range map[string]*argonv1.AppSpec{
-		"cleanup": {Job: &argonv1.Job{Tasks: 2}, Volumes: perInstance},
+		"cleanup": {Job: &argonv1.Job{Tasks: 1}, Volumes: perInstance},
+		"report":  {Job: &argonv1.Job{Tasks: 1}, Volumes: []*argonv1.AppVolume{{Name: "db-2024"}}},
 		"db":      {Instances: 1, Volumes: perInstance},
 		"other":   {Instances: 1, Volumes: []*argonv1.AppVolume{{Name: "db-3"}}},
 	} {
 		st.Apps.Put(name, &argonv1.App{Meta: meta(name), Spec: spec})
 	}
 	volumes := func(app string) string { return fmt.Sprint(ops.NamesOf(appVolumes(st, st.Apps.Get(app)))) }
-	expect(t, []string{"cleanup", "db", "other"}, volumes, "[] [db-1 db-2] [db-3]")
+	expect(t, []string{"cleanup", "db", "other", "report"}, volumes, "[] [db-1 db-2] [db-3] [db-2024]")
 }
 
 func TestPartialVerificationKeepsWarning(t *testing.T) {

@@ -66,7 +66,8 @@ func MayDelete(t *argonv1.BackupTarget) bool { return MayWrite(t) && !t.GetSpec(
 type Purpose struct {
 	Type                    argonv1.BackupJobType
 	Target, Policy, Subject string
-	// BackupID is set for the verification of a single backup, which does not replace that of the target.
+	// BackupID is set for the verification of a single backup, so that its result does not hide a failed
+	// verification of the whole target.
 	BackupID string
 }
 

@@ -141,8 +141,8 @@ func mountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume)
 
 func isService(g *argonv1.App) bool { return g.GetSpec().GetJob() == nil }
 
-// ownsVolume reports whether a volume that matches one of g's mounts is backed up with g. A service
-// takes precedence over a job, and a current instance over an absent one. The older app wins a tie.
+// ownsVolume reports whether a volume that matches one of g's mounts is backed up with g. A current
+// instance takes precedence over an absent one, and then a service over a job. The older app wins a tie.
 func ownsVolume(st *catalog.State, g *argonv1.App, v *argonv1.Volume) bool {
 	id, name := g.GetMeta().GetId(), v.GetMeta().GetName()
 	for m := range st.MachinesOf(v.GetMeta().GetId()) { // The usual case needs no search through all apps.
@@ -153,10 +153,10 @@ func ownsVolume(st *catalog.State, g *argonv1.App, v *argonv1.Volume) bool {
 	st = st.InProjectOf(g)
 	mounting := apps.Mounting(st, name)
 	precedence := func(app *argonv1.App) (n int) {
-		if isService(app) {
+		if slices.Contains(mounting, app) {
 			n += 2
 		}
-		if slices.Contains(mounting, app) {
+		if isService(app) {
 			n++
 		}
 		return n

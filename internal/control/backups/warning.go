@@ -90,7 +90,7 @@ func recentManual(st *catalog.State, j *argonv1.BackupJob, now time.Time) bool {
 }
 
 // superseded reports whether a policy has done the work of a failed manual job. A manual backup does not
-// supersede a policy's, because a recovery ignores it.
+// supersede a policy's failed job, because a recovery ignores manual backups.
 func superseded(st *catalog.State, statuses map[Purpose]Status, failed *argonv1.BackupJob) bool {
 	if failed.GetPolicy() != "" {
 		return false

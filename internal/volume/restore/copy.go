@@ -135,6 +135,9 @@ func (a *attachment) loadMap(window volume.Range) error {
 			return fmt.Errorf("the backup has %d bytes, more than the volume: %w", size, volume.ErrDamaged)
 		}
 		data, err := a.env.Source.Map(a.ctx, a.record, window.Start, window.Len())
+		if errors.Is(err, volume.ErrDamaged) {
+			return fmt.Errorf("%w (allowing damage does not help, because all data depends on this index)", err)
+		}
 		if err != nil {
 			return err
 		}

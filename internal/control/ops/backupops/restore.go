@@ -184,8 +184,8 @@ func addEntries(j *argonv1.BackupJob, config *argonv1.BackupDefinition, all []*a
 		b := retention.Latest(bySubject[name], func(b *argonv1.Backup) bool {
 			return b.GetPolicy() != "" && b.GetProjectId() == projectIDs[subject.GetProject()]
 		})
-		if slices.ContainsFunc(bySubject[name], func(other *argonv1.Backup) bool {
-			return other.GetPolicy() == "" && other.GetSequence() > b.GetSequence()
+		if b != nil && slices.ContainsFunc(bySubject[name], func(other *argonv1.Backup) bool {
+			return other.GetProjectId() == b.GetProjectId() && other.GetSequence() > b.GetSequence()
 		}) {
 			newerManual = append(newerManual, name)
 		}
