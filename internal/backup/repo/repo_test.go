@@ -309,8 +309,11 @@ func TestExpiredSession(t *testing.T) {
 			check(t, err)
 			return result.FreedBytes > 0
 		}
-		if time.Sleep(3 * SessionTimeout); frees() || frees() {
-			t.Error("pruned a long backup that sends heartbeats")
+		time.Sleep(3 * SessionTimeout)
+		for range 2 {
+			if frees() {
+				t.Error("pruned a long backup that sends heartbeats")
+			}
 		}
 		s.Suspend()
 		if time.Sleep(SessionTimeout); frees() || !frees() {
