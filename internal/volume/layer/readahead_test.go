@@ -1,6 +1,7 @@
 package layer
 
 import (
+	"errors"
 	"path/filepath"
 	"testing"
 
@@ -108,8 +109,17 @@ func TestNoAdvanceStampsAcrossSnapshot(t *testing.T) {
 		}
 	}
 	write(40, 2)
-	if err := f.Snapshot(1, 3); err != nil {
+	if err := errors.Join(f.Snapshot(1, 3), f.DeleteSnapshot(1)); err != nil {
 		t.Fatal(err)
+	}
+	for f.Compactable() { // Only regions that are written in place are stamped in advance.
+		drained, err := f.MoveDown()
+		if err == nil && drained {
+			err = f.DropLayer()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
 	write(10, 3)
 	if f.Ready(offset(39), 4096, 3) {
