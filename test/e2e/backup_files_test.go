@@ -56,10 +56,10 @@ func TestBackupFiles(t *testing.T) {
 	// Stalled downloads exhaust only their own project's limit, and only until they end.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	for n := range 4 {
+	for n := range 3 {
 		stream, err := c.API(s).Backups.ExtractBackupFile(ctx, connect.NewRequest(&argonv1.ExtractBackupFileRequest{Name: "share/home", Path: "/huge"}))
 		must(t, err)
-		if stream.Receive() != (n < 3) {
+		if stream.Receive() != (n < 2) {
 			t.Errorf("download %d: %v", n, stream.Err())
 		}
 	}
