@@ -41,12 +41,16 @@ func (c *backupCluster) expectPage(path, want string) {
 	c.contains(page, want)
 }
 
-// checkShop expects the state of the app between its hooks.
-func checkShop(c *backupCluster) {
+// checkShop expects the state of the app between the hooks of its nth backup.
+func checkShop(c *backupCluster, n int) {
 	c.t.Helper()
 	c.expectPage("/file/run/secrets/password", "open-sesame")
 	c.expectPage("/file/data/before", "<nil>")
-	c.expectPage("/file/data/after", "no such file")
+	after := "no such file"
+	if n > 1 {
+		after = fmt.Sprintf(" %d <nil>", n-1)
+	}
+	c.expectPage("/file/data/after", after)
 	c.expectPage("/add", "2")
 	c.contains(c.do("firewall ls"), "no-ssh")
 }
@@ -75,12 +79,12 @@ func TestBackupApp(t *testing.T) {
 	c.do("app stop web")
 	c.do("secret set password --file", c.target.KeyFile)
 	c.contains(c.job("restore app/web --replace").GetWarnings(), "secret password has changed")
-	checkShop(c)
+	checkShop(c, 1)
 	c.expectNoLeftovers()
 
 	other := c.another(site)
 	other.job("recover")
-	checkShop(other)
+	checkShop(other, 1)
 	other.contains(other.do("backup recover"), "skipped")
 	other.job("restore app/web --as twin --stopped")
 	if images := other.do("image ls"); strings.Count(images, "\n") != 2 {
@@ -201,7 +205,7 @@ func TestBackupDisaster(t *testing.T) {
 
 	c = c.another(site)
 	t.Log(c.do("backup recover"))
-	checkShop(c)
+	checkShop(c, 2)
 	inShare(c, "grep precious /mnt/home/file")
 	db = &database{t: t, c: c.Cluster, url: databaseAt(c.s)}
 	db.retry("the restored database responds", func(ctx context.Context, conn *pgx.Conn) error {
