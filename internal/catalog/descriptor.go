@@ -302,21 +302,21 @@ func (t descriptor[T]) apply(st *State, put bool, id string, kv *mvccpb.KeyValue
 
 func (t descriptor[T]) record(st *State, id string) proto.Message {
 	if r, there := t.records(st).byID.Get(id); there {
-		return r
+		return r.(T)
 	}
 	return nil
 }
 
 func (t descriptor[T]) links(st *State, id string) []string {
 	if r, there := t.records(st).byID.Get(id); there && t.linksOf != nil {
-		return t.linksOf(r)
+		return t.linksOf(r.(T))
 	}
 	return nil
 }
 
 func (t descriptor[T]) copyRecord(st, from *State, id string) {
 	if r, there := t.records(from).byID.Get(id); there {
-		t.records(st).Put(id, r)
+		t.records(st).Put(id, r.(T))
 	}
 }
 

@@ -252,7 +252,7 @@ func (s *Store) StartIncarnation(ctx context.Context, c *argonv1.Cluster, keyNam
 	if err != nil {
 		return fmt.Errorf("catalog: write the new incarnation ID that marks the cluster as restored: %w", err)
 	}
-	for _, gone := range []string{leasePrefix, tokensPrefix, s.Clients.prefix, credentials.prefix, credentials.nameKey("")} {
+	for _, gone := range []string{leasePrefix, tokensPrefix, clients.prefix, credentials.prefix, credentials.nameKey("")} {
 		if err := s.etcd.Delete(ctx, gone, clientv3.WithPrefix()); err != nil {
 			return fmt.Errorf("catalog: delete records left from before the restore: %w", err)
 		}

@@ -71,7 +71,7 @@ func NamedIn[T any](r *Records[T], project, name string) T {
 func NamedFrom[T any](r *Records[T], name string) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		prefix := toName(r.project, "")
-		r.links.Ascend(prefix+name, func(key string, v T) bool { return strings.HasPrefix(key, prefix) && yield(v) })
+		r.links.Ascend(prefix+name, func(key string, v any) bool { return strings.HasPrefix(key, prefix) && yield(v.(T)) })
 	}
 }
 

@@ -15,19 +15,24 @@ import (
 // Concurrent reads are safe. The zero value is empty and can be read.
 type Records[T any] struct {
 	_    noCopy
-	byID btree.Map[string, T]
+	byID tree
 	// links is the secondary index (see linkKey for its keys). Its values are records rather than
 	// IDs, because an extra lookup by ID would dominate the cost of a controller pass.
-	links   btree.Map[string, T]
+	links   tree
 	linksOf func(T) []string
 	// project is the project in which names are resolved. It is empty for cluster-wide kinds.
 	project string
 }
 
+// tree maps keys to records. It is not generic, because the B-tree's methods would then be compiled
+// again for every kind in every package that uses a State.
+type tree = btree.Map[string, any]
+
 // Get returns the record with the given ID, or nil if there is none.
 func (r *Records[T]) Get(id string) T {
 	v, _ := r.byID.Get(id)
-	return v
+	record, _ := v.(T)
+	return record
 }
 
 // Has reports whether a record with the given ID exists.
@@ -41,13 +46,15 @@ func (r *Records[T]) Len() int { return r.byID.Len() }
 
 // All yields each ID and its record.
 func (r *Records[T]) All() iter.Seq2[string, T] {
-	return func(yield func(string, T) bool) { r.byID.Scan(yield) }
+	return func(yield func(string, T) bool) {
+		r.byID.Scan(func(id string, v any) bool { return yield(id, v.(T)) })
+	}
 }
 
 // Values yields each record.
 func (r *Records[T]) Values() iter.Seq[T] {
 	return func(yield func(T) bool) {
-		r.byID.Scan(func(_ string, v T) bool { return yield(v) })
+		r.byID.Scan(func(_ string, v any) bool { return yield(v.(T)) })
 	}
 }
 
@@ -58,7 +65,7 @@ func (r *Records[T]) Linked(to string) iter.Seq[T] { return r.linkedFrom(linkKey
 // linkedFrom yields the records whose secondary index keys start with the given prefix.
 func (r *Records[T]) linkedFrom(from string) iter.Seq[T] {
 	return func(yield func(T) bool) {
-		r.links.Ascend(from, func(key string, v T) bool { return strings.HasPrefix(key, from) && yield(v) })
+		r.links.Ascend(from, func(key string, v any) bool { return strings.HasPrefix(key, from) && yield(v.(T)) })
 	}
 }
 
@@ -74,8 +81,8 @@ func (r *Records[T]) Put(id string, v T) {
 		return
 	}
 	links := r.linksOf(v)
-	if replaced && !slices.Equal(r.linksOf(old), links) {
-		r.unlink(id, old)
+	if replaced && !slices.Equal(r.linksOf(old.(T)), links) {
+		r.unlink(id, old.(T))
 	}
 	for _, to := range links {
 		r.links.Set(linkKey(to, id), v)
@@ -85,13 +92,13 @@ func (r *Records[T]) Put(id string, v T) {
 // Delete removes a record, if it exists.
 func (r *Records[T]) Delete(id string) {
 	if old, there := r.byID.Delete(id); there && r.linksOf != nil {
-		r.unlink(id, old)
+		r.unlink(id, old.(T))
 	}
 }
 
 // relink rebuilds the link index.
 func (r *Records[T]) relink() {
-	r.links = btree.Map[string, T]{}
+	r.links = tree{}
 	for id, v := range r.All() {
 		for _, to := range r.linksOf(v) {
 			r.links.Set(linkKey(to, id), v)

@@ -47,7 +47,7 @@ func (e etcd) remote() Remote {
 }
 
 // getRemote is Table.Get for a confined server.
-func (t *Table[T]) getRemote(ctx context.Context, remote Remote, id string) (T, error) {
+func (t *table[T]) getRemote(ctx context.Context, remote Remote, id string) (T, error) {
 	var none T
 	r, err := remote.Get(ctx, Ref{t.kind, id})
 	if err != nil {

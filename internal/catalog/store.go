@@ -51,28 +51,28 @@ var (
 type Store struct {
 	etcd etcd
 
-	Servers     *Table[*argonv1.Server]
-	Images      *Table[*argonv1.Image]
-	Volumes     *Table[*argonv1.Volume]
-	Machines    *Table[*argonv1.Machine]
-	Networks    *Table[*argonv1.Network]
-	Firewall    *Table[*argonv1.FirewallRule]
-	Apps        *Table[*argonv1.App]
-	Secrets     *Table[*argonv1.Secret]
-	Stores      *Table[*argonv1.Store]
-	Credentials *Table[*argonv1.Credential]
-	Tasks       *Table[*argonv1.Task]
-	BackupJobs  *Table[*argonv1.BackupJob]
-	Notifiers   *Table[*argonv1.Notifier]
-	Tokens      *Table[*argonv1.Token]
+	Servers     Table[*argonv1.Server]
+	Images      Table[*argonv1.Image]
+	Volumes     Table[*argonv1.Volume]
+	Machines    Table[*argonv1.Machine]
+	Networks    Table[*argonv1.Network]
+	Firewall    Table[*argonv1.FirewallRule]
+	Apps        Table[*argonv1.App]
+	Secrets     Table[*argonv1.Secret]
+	Stores      Table[*argonv1.Store]
+	Credentials Table[*argonv1.Credential]
+	Tasks       Table[*argonv1.Task]
+	BackupJobs  Table[*argonv1.BackupJob]
+	Notifiers   Table[*argonv1.Notifier]
+	Tokens      Table[*argonv1.Token]
 	Events      *Events
 	// Audit is the log of who made which request. It is separate from Events so that a burst of
 	// events, such as after a rack fails, cannot evict audit entries.
 	Audit *Events
 
-	FloatingIPs *Table[*argonv1.FloatingIP]
-	Checkpoints *Table[*argonv1.Checkpoint]
-	Clients     *Table[*argonv1.ClientCertificate]
+	FloatingIPs Table[*argonv1.FloatingIP]
+	Checkpoints Table[*argonv1.Checkpoint]
+	Clients     Table[*argonv1.ClientCertificate]
 }
 
 // Create initializes the catalog of a new cluster and sets c.SchemaVersion. It returns ErrExists if
@@ -159,23 +159,23 @@ func checkSchema(version string) error {
 func newStore(e etcd) *Store {
 	return &Store{
 		etcd:        e,
-		Servers:     &Table[*argonv1.Server]{e, servers},
-		Images:      &Table[*argonv1.Image]{e, images},
-		Volumes:     &Table[*argonv1.Volume]{e, volumes},
-		Machines:    &Table[*argonv1.Machine]{e, machines},
-		Networks:    &Table[*argonv1.Network]{e, networks},
-		FloatingIPs: &Table[*argonv1.FloatingIP]{e, floatingIPs},
-		Firewall:    &Table[*argonv1.FirewallRule]{e, firewall},
-		Apps:        &Table[*argonv1.App]{e, apps},
-		Secrets:     &Table[*argonv1.Secret]{e, secrets},
-		Stores:      &Table[*argonv1.Store]{e, stores},
-		Checkpoints: &Table[*argonv1.Checkpoint]{e, checkpoints},
-		Clients:     &Table[*argonv1.ClientCertificate]{e, clients},
-		Credentials: &Table[*argonv1.Credential]{e, credentials},
-		Tasks:       &Table[*argonv1.Task]{e, tasks},
-		BackupJobs:  &Table[*argonv1.BackupJob]{e, backupJobs},
-		Notifiers:   &Table[*argonv1.Notifier]{e, notifiers},
-		Tokens:      &Table[*argonv1.Token]{e, tokens},
+		Servers:     &table[*argonv1.Server]{e, servers},
+		Images:      &table[*argonv1.Image]{e, images},
+		Volumes:     &table[*argonv1.Volume]{e, volumes},
+		Machines:    &table[*argonv1.Machine]{e, machines},
+		Networks:    &table[*argonv1.Network]{e, networks},
+		FloatingIPs: &table[*argonv1.FloatingIP]{e, floatingIPs},
+		Firewall:    &table[*argonv1.FirewallRule]{e, firewall},
+		Apps:        &table[*argonv1.App]{e, apps},
+		Secrets:     &table[*argonv1.Secret]{e, secrets},
+		Stores:      &table[*argonv1.Store]{e, stores},
+		Checkpoints: &table[*argonv1.Checkpoint]{e, checkpoints},
+		Clients:     &table[*argonv1.ClientCertificate]{e, clients},
+		Credentials: &table[*argonv1.Credential]{e, credentials},
+		Tasks:       &table[*argonv1.Task]{e, tasks},
+		BackupJobs:  &table[*argonv1.BackupJob]{e, backupJobs},
+		Notifiers:   &table[*argonv1.Notifier]{e, notifiers},
+		Tokens:      &table[*argonv1.Token]{e, tokens},
 		Events:      &Events{etcd: e, prefix: eventsPrefix, now: time.Now},
 		Audit:       &Events{etcd: e, prefix: auditPrefix, now: time.Now},
 	}

@@ -43,7 +43,35 @@ type Record interface{ proto.Message }
 //
 // If etcd fails during a write, the write may or may not have been committed. Unavailable
 // identifies such errors.
-type Table[T Record] struct {
+type Table[T Record] interface {
+	// Get reads a record by ID. It returns ErrNotFound if there is none.
+	Get(ctx context.Context, id string) (T, error)
+	// ByName reads a record by name. It returns ErrNotFound if there is none, if the kind has no
+	// names, or if the server is confined.
+	ByName(ctx context.Context, name string) (T, error)
+	// ByNameIn is like ByName, but looks in the given project instead of the default project.
+	ByNameIn(ctx context.Context, project, name string) (T, error)
+	// List reads a consistent snapshot of all records in ID order, which is oldest first.
+	List(ctx context.Context) ([]T, error)
+	// Create writes a new record. It sets the revision, and the ID and creation time if they are
+	// empty. It returns ErrExists if the ID or the name is taken.
+	Create(ctx context.Context, r T) error
+	// Put writes a previously read record and sets its new revision. It returns ErrConflict if the
+	// record has been modified since, and ErrNotFound if it has been deleted. The name cannot be
+	// changed.
+	Put(ctx context.Context, r T) error
+	// Delete deletes a previously read record and releases its name. It returns ErrConflict if the
+	// record has been modified since, and ErrNotFound if it has already been deleted.
+	Delete(ctx context.Context, r T) error
+	// Update reads a record, applies change, and writes the record back, retrying on conflict. change
+	// may return ErrUnchanged to skip the write, or any other error to abort. Update returns the
+	// resulting record.
+	Update(ctx context.Context, id string, change func(T) error) (T, error)
+}
+
+// table implements Table. The interface hides the descriptor, whose methods would otherwise be
+// compiled again for every kind in every package that uses a Store.
+type table[T Record] struct {
 	etcd etcd
 	descriptor[T]
 }
@@ -102,8 +130,7 @@ func (t descriptor[T]) check(r T) error {
 	return nil
 }
 
-// Get reads a record by ID. It returns ErrNotFound if there is none.
-func (t *Table[T]) Get(ctx context.Context, id string) (T, error) {
+func (t *table[T]) Get(ctx context.Context, id string) (T, error) {
 	if remote := t.etcd.remote(); remote != nil {
 		return t.getRemote(ctx, remote, id)
 	}
@@ -118,14 +145,11 @@ func (t *Table[T]) Get(ctx context.Context, id string) (T, error) {
 	return t.decode(res.Kvs[0])
 }
 
-// ByName reads a record by name. It returns ErrNotFound if there is none, if the kind has no names,
-// or if the server is confined.
-func (t *Table[T]) ByName(ctx context.Context, name string) (T, error) {
+func (t *table[T]) ByName(ctx context.Context, name string) (T, error) {
 	return t.ByNameIn(ctx, "", name)
 }
 
-// ByNameIn is like ByName, but looks in the given project instead of the default project.
-func (t *Table[T]) ByNameIn(ctx context.Context, project, name string) (T, error) {
+func (t *table[T]) ByNameIn(ctx context.Context, project, name string) (T, error) {
 	var none T
 	if t.etcd.remote() != nil || strings.Contains(name, "/") { // A slash would select another project.
 		return none, fmt.Errorf("%s %q: %w", t.kind, name, ErrNotFound)
@@ -144,8 +168,7 @@ func (t *Table[T]) ByNameIn(ctx context.Context, project, name string) (T, error
 	return r, err
 }
 
-// List reads a consistent snapshot of all records in ID order, which is oldest first.
-func (t *Table[T]) List(ctx context.Context) ([]T, error) {
+func (t *table[T]) List(ctx context.Context) ([]T, error) {
 	res, err := t.etcd.Get(ctx, t.prefix, clientv3.WithPrefix())
 	if err != nil {
 		return nil, fmt.Errorf("catalog: list %s records: %w", t.kind, err)
@@ -161,26 +184,19 @@ func (t *Table[T]) List(ctx context.Context) ([]T, error) {
 	return records, nil
 }
 
-// Create writes a new record. It sets the revision, and the ID and creation time if they are empty.
-// It returns ErrExists if the ID or the name is taken.
-func (t *Table[T]) Create(ctx context.Context, r T) error {
+func (t *table[T]) Create(ctx context.Context, r T) error {
 	return t.write(ctx, r, creating)
 }
 
-// Put writes a previously read record and sets its new revision. It returns ErrConflict if the
-// record has been modified since, and ErrNotFound if it has been deleted. The name cannot be
-// changed.
-func (t *Table[T]) Put(ctx context.Context, r T) error {
+func (t *table[T]) Put(ctx context.Context, r T) error {
 	return t.write(ctx, r, putting)
 }
 
-// Delete deletes a previously read record and releases its name. It returns ErrConflict if the
-// record has been modified since, and ErrNotFound if it has already been deleted.
-func (t *Table[T]) Delete(ctx context.Context, r T) error {
+func (t *table[T]) Delete(ctx context.Context, r T) error {
 	return t.write(ctx, r, deleting)
 }
 
-func (t *Table[T]) write(ctx context.Context, r T, v verb) error {
+func (t *table[T]) write(ctx context.Context, r T, v verb) error {
 	c, err := t.change(r, v)
 	if err != nil {
 		return err
@@ -198,10 +214,7 @@ func (t *Table[T]) write(ctx context.Context, r T, v verb) error {
 	return nil
 }
 
-// Update reads a record, applies change, and writes the record back, retrying on conflict. change
-// may return ErrUnchanged to skip the write, or any other error to abort. Update returns the
-// resulting record.
-func (t *Table[T]) Update(ctx context.Context, id string, change func(T) error) (T, error) {
+func (t *table[T]) Update(ctx context.Context, id string, change func(T) error) (T, error) {
 	for {
 		r, err := t.Get(ctx, id)
 		if err != nil {

@@ -76,7 +76,7 @@ func equalsCatalog(ctx context.Context, t fataler, s *catalog.Store, v *catalog.
 func sameRecords[T interface {
 	proto.Message
 	GetMeta() *argonv1.Meta
-}](ctx context.Context, t fataler, table *catalog.Table[T], shown *catalog.Records[T]) {
+}](ctx context.Context, t fataler, table catalog.Table[T], shown *catalog.Records[T]) {
 	t.Helper()
 	list, err := table.List(ctx)
 	if err != nil {
@@ -172,7 +172,7 @@ func (f *follower) catchUp(t fataler) {
 func alter[T interface {
 	proto.Message
 	GetMeta() *argonv1.Meta
-}](ctx context.Context, t *rapid.T, table *catalog.Table[T], fresh T) {
+}](ctx context.Context, t *rapid.T, table catalog.Table[T], fresh T) {
 	r, err := table.ByName(ctx, fresh.GetMeta().GetName())
 	switch {
 	case errors.Is(err, catalog.ErrNotFound):
