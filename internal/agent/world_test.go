@@ -40,6 +40,9 @@ const gib = 1 << 30
 
 // testCluster is a cluster of simulated hosts that share a real catalog.
 type testCluster struct {
+	// startPanics makes the hypervisors panic when they start a guest.
+	startPanics atomic.Bool
+
 	t       *testing.T
 	catalog *agenttest.Catalog
 	cli     *clientv3.Client
@@ -326,6 +329,13 @@ func (h *host) guest() *fake.Guest {
 type hostHypervisor struct {
 	*fake.Hypervisor
 	cluster *testCluster
+}
+
+func (m hostHypervisor) Start(ctx context.Context, spec hypervisor.Spec) (hypervisor.Guest, error) {
+	if m.cluster.startPanics.Load() {
+		panic("injected")
+	}
+	return m.Hypervisor.Start(ctx, spec)
 }
 
 func (m hostHypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memory io.Reader) (hypervisor.Guest, error) {

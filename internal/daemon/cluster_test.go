@@ -23,6 +23,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/supervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
@@ -45,12 +46,13 @@ type realServer struct {
 	address string
 	guests  *fake.Hypervisor
 	stop    func()
+	exits   atomic.Int32
 	// upstream is the name of the server that this server most recently subscribed to for catalog
 	// updates.
 	upstream atomic.Value
 }
 
-func startServer(t *testing.T, address string, relays int) *realServer {
+func startServer(t *testing.T, address string, relays int, inject func(*catalog.State, catalog.Ref)) *realServer {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "argon-whole-") // Keep the socket paths short.
 	must(t, err)
@@ -58,15 +60,19 @@ func startServer(t *testing.T, address string, relays int) *realServer {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() {
-		err := Run(ctx, Options{
-			Dir: dir, Address: address, Version: "test", Hypervisor: s.guests, Supervisor: nopSupervisor{}, smallCluster: 3, relays: relays,
-			Log: slog.New(slog.NewMultiHandler(
-				slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}),
-				slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: s.recordUpstream}),
-			)).With("server", address),
-		})
-		if err != nil {
-			t.Errorf("%s: %v", address, err)
+		for ; ctx.Err() == nil; s.exits.Add(1) { // Restart the daemon, as the supervisor does.
+			err := Run(ctx, Options{
+				injectFault: inject,
+				Dir:         dir, Address: address, Version: "test", Hypervisor: s.guests, Supervisor: nopSupervisor{}, smallCluster: 3, relays: relays,
+				Log: slog.New(slog.NewMultiHandler(
+					slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}),
+					slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: s.recordUpstream}),
+				)).With("server", address),
+			})
+			if err != nil {
+				t.Errorf("%s: %v", address, err)
+				return
+			}
 		}
 	})
 	s.stop = sync.OnceFunc(func() { cancel(); running.Wait() })
@@ -89,13 +95,21 @@ type realCluster struct {
 	prefix, token string
 	relays        int
 	servers       []*realServer
+	// faults maps a record's name to a function that the leader calls when it plans the record.
+	faults sync.Map
+}
+
+func (c *realCluster) inject(st *catalog.State, subject catalog.Ref) {
+	if fault, ok := c.faults.Load(st.Meta(subject).GetName()); ok {
+		fault.(func())()
+	}
 }
 
 // startCluster creates a cluster and returns it with its first server.
 func startCluster(t *testing.T, relays int) (*realCluster, *realServer) {
 	t.Helper()
 	c := &realCluster{t: t, prefix: fmt.Sprintf("127.%d.%d.", 64+rand.IntN(128), rand.IntN(256)), relays: relays}
-	first := startServer(t, c.prefix+"1", relays)
+	first := startServer(t, c.prefix+"1", relays, c.inject)
 	callUntil(t, first.Cluster.Init, &argonv1.InitRequest{
 		ClusterName: "test", ServerName: "s1", Settings: &argonv1.Settings{Lease: durationpb.New(10 * time.Second)},
 	}, anyResponse)
@@ -106,7 +120,7 @@ func startCluster(t *testing.T, relays int) (*realCluster, *realServer) {
 func (c *realCluster) join(roles ...argonv1.Role) *realServer {
 	c.t.Helper()
 	n := len(c.servers) + 1
-	s := startServer(c.t, fmt.Sprint(c.prefix, n), c.relays)
+	s := startServer(c.t, fmt.Sprint(c.prefix, n), c.relays, c.inject)
 	c.servers = append(c.servers, s)
 	callUntil(c.t, s.Cluster.Join, &argonv1.JoinRequest{Address: c.prefix + "1", Token: c.token, ServerName: fmt.Sprint("s", n), Roles: roles}, anyResponse)
 	return s
@@ -138,6 +152,7 @@ func anyResponse[M any](*M) bool { return true }
 // partial view of the catalog, but must still answer every call. It also runs a machine, which must
 // restart elsewhere when the fourth server is lost.
 func TestServerWithPartialCatalog(t *testing.T) {
+	t.Parallel()
 	c, first := startCluster(t, 0)
 	c.join()
 	c.join()
@@ -215,6 +230,7 @@ func runningOn(on string) func(*argonv1.GetMachineResponse) bool {
 // A server receives its workload assignments through a relay. If the relay fails, the server gets
 // them from a voter instead, and no guest stops.
 func TestRelay(t *testing.T) {
+	t.Parallel()
 	c, first := startCluster(t, 1)
 	relay := c.join(argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_VOTE) // No storage role, so no volume is lost with the relay.
 	callUntil(t, first.Servers.ListServers, &argonv1.ListServersRequest{}, func(r *argonv1.ListServersResponse) bool {

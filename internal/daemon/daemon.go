@@ -74,6 +74,8 @@ type Options struct {
 	// relays, if nonzero, makes the cluster run this many relays even if it is too small to need
 	// any.
 	relays int
+	// injectFault is quarantine.Options.Inject.
+	injectFault func(*catalog.State, catalog.Ref)
 	// The users field assigns a Unix user to each guest, and fdStore keeps sockets open across
 	// daemon restarts. If they are unset, guests run as the daemon's user and no sockets are
 	// stored.
@@ -147,12 +149,12 @@ func Run(ctx context.Context, o Options) error {
 	defer end(nil)
 	s := &server{
 		Options: o, paths: g.paths, member: g.member, resources: g.resources, disks: g.disks, ballast: g.ballast,
-		metrics: metrics.New(o.Version, o.Log),
-		ready:   make(chan struct{}), stopped: make(chan struct{}),
+		metrics: metrics.New(o.Version, o.Log), restart: func() { end(ErrRestart) },
+		ready: make(chan struct{}), stopped: make(chan struct{}),
 	}
 	s.enrollment = enrollment.New(enrollment.Options{
 		Member: s.member, Address: o.Address, ExplicitAddress: g.explicitAddress, Listen: s.listenAt,
-		Ready: s.ready, Stopped: s.stopped, Restart: func() { end(ErrRestart) }, Log: o.Log,
+		Ready: s.ready, Stopped: s.stopped, Restart: s.restart, Log: o.Log,
 	})
 	s.nics = hostnic.New(hostnic.Options{ServerID: s.member.ID, StateFile: s.paths.nics(), Log: o.Log})
 	if err := s.nics.Restore(ctx); err != nil {
@@ -170,6 +172,8 @@ type server struct {
 	Options
 	paths  paths
 	member *cluster.Member
+	// restart makes the daemon exit, so that the supervisor replaces it. The guests keep running.
+	restart func()
 	// Host resources and their monitors.
 	resources host.Resources
 	busy      host.CPUUsage

@@ -23,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/notify"
 	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
 	"github.com/argon-cluster/argon/internal/control/ops/taskops"
+	"github.com/argon-cluster/argon/internal/control/quarantine"
 	"github.com/argon-cluster/argon/internal/control/subvolumes"
 	"github.com/argon-cluster/argon/internal/share"
 )
@@ -173,37 +174,54 @@ func (s *server) runCephNode(ctx context.Context, m *memberParts) error {
 func (s *server) lead(ctx context.Context, m *memberParts) error {
 	links := &redundancy.Watcher{ServerID: s.member.ID(), State: m.view.State, Probe: s.member.Paths.Probe, Emit: m.events.Put}
 	defer s.metrics.RegisterLeader(m.view.State, func() int { return len(clusterops.Warnings(ctx, s.Parts())) }, links.Unreachable)()
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return links.Run(ctx) })
+	guard := quarantine.New(quarantine.Options{
+		Store: m.store, State: m.view.State, Emit: m.events.Put, Inject: s.injectFault, Log: s.Log,
+	})
+	loops := s.leaderLoops(m, guard)
+	loops["link check"] = links.Run
+	err := guard.Run(ctx, loops)
+	if errors.Is(err, quarantine.ErrStalled) {
+		s.restart()
+	}
+	return err
+}
+
+// leaderLoops returns the leader's loops, by the names under which their faults are reported.
+func (s *server) leaderLoops(m *memberParts, guard *quarantine.Guard) map[string]func(context.Context) error {
+	withView := func(loop func(context.Context, *catalog.View) error) func(context.Context) error {
+		return func(ctx context.Context) error { return loop(ctx, m.view) }
+	}
 	reports := &cephstore.LossReports{}
-	stores := cephstore.Leader{Catalog: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost, Reports: reports, Emit: m.events.Put, Now: time.Now, Log: s.Log}
-	g.Go(func() error { return stores.Run(ctx) })
-	g.Go(func() error {
-		return subvolumes.Leader{Store: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost, FailingOver: reports.Pending, Log: s.Log}.Run(ctx)
-	})
-	rotator := keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}
-	g.Go(func() error { return s.member.Membership.Lead(ctx, m.view) })
-	g.Go(func() error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) })
-	g.Go(func() error {
-		return consoleip.Leader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run(ctx)
-	})
-	g.Go(func() error { return (&consolecert.Leader{Vault: m.consoleVault(), Log: s.Log}).Run(ctx) })
-	g.Go(func() error { return s.member.Issuer.RunCARotation(ctx, m.view) })
-	g.Go(func() error { return s.member.Discovery.IntroduceToLostServers(ctx, m.view) })
-	g.Go(func() error { return rotator.Run(ctx) })
-	g.Go(func() error { return taskops.Leader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run(ctx) })
-	g.Go(func() error { return backupjob.Leader{Parts: s.Parts()}.Run(ctx) })
-	g.Go(func() error { return notify.Leader{Parts: s.Parts(), Warnings: clusterops.Warnings}.Run(ctx) })
-	g.Go(func() error {
-		return clustershutdown.Leader{ServerID: s.member.ID(), Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run(ctx)
-	})
-	g.Go(func() error {
-		return controller.Run(ctx, controller.Options{
-			ServerID: s.member.ID(), Store: s.member.Store(), Observer: m.observer,
-			Planned: s.metrics.Planned, Log: s.Log,
-		})
-	})
-	return g.Wait()
+	return map[string]func(context.Context) error{
+		controller.Name: func(ctx context.Context) error {
+			return controller.Run(ctx, controller.Options{
+				ServerID: m.serverID, Store: m.store, Observer: m.observer, Guard: guard,
+				Planned: s.metrics.Planned, Log: s.Log,
+			})
+		},
+		"Ceph store": cephstore.Leader{
+			Catalog: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost, Reports: reports,
+			Emit: m.events.Put, Now: time.Now, Log: s.Log,
+		}.Run,
+		"CephFS": subvolumes.Leader{
+			Store: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost,
+			FailingOver: reports.Pending, Log: s.Log,
+		}.Run,
+		"cluster shutdown": clustershutdown.Leader{
+			ServerID: m.serverID, Store: m.store, View: m.view, Now: time.Now, Log: s.Log,
+		}.Run,
+		"relay": func(ctx context.Context) error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) },
+
+		"membership":   withView(s.member.Membership.Lead),
+		"CA rotation":  withView(s.member.Issuer.RunCARotation),
+		"discovery":    withView(s.member.Discovery.IntroduceToLostServers),
+		"console IP":   consoleip.Leader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run,
+		"certificate":  (&consolecert.Leader{Vault: m.consoleVault(), Log: s.Log}).Run,
+		"key rotation": (&keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}).Run,
+		"task":         taskops.Leader{Store: m.store, View: m.view, Guard: guard, Now: time.Now, Log: s.Log}.Run,
+		"backup":       backupjob.Leader{Parts: s.Parts(), Guard: guard}.Run,
+		"notification": notify.Leader{Parts: s.Parts(), Warnings: clusterops.Warnings}.Run,
+	}
 }
 
 // stopMember closes the catalog and stops etcd.

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // interceptor authorizes and audits each call, and maps each error to its Connect code.
@@ -22,7 +23,10 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			err = i.api.authorizeObject(ctx, c.procedure, c.request)
 		}
 		if err == nil {
-			res, err = next(ctx, req)
+			err = panics.Catch(func() (err error) {
+				res, err = next(ctx, req)
+				return err
+			})
 		}
 		if c.err = err; err == nil {
 			c.response = res.Any()
@@ -42,14 +46,15 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
 		c := i.api.begin(ctx, conn.Spec().Procedure, nil)
 		if c.err = i.api.authorize(ctx, c.procedure); c.err == nil {
-			c.err = next(ctx, &checkedStream{conn, func(first any) error {
+			checked := &checkedStream{conn, func(first any) error {
 				c.request = first
 				if err := i.api.authorizeObject(ctx, c.procedure, first); err != nil {
 					return err
 				}
 				i.api.audit(ctx, c.opening())
 				return nil
-			}})
+			}}
+			c.err = panics.Catch(func() error { return next(ctx, checked) })
 		} else if c.user != "" {
 			c.request = firstRequest(conn) // The audit entry names the object of the denied call.
 		}

@@ -26,6 +26,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/control/controller"
+	"github.com/argon-cluster/argon/internal/control/quarantine"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // Timeout bounds every wait in a test. It detects hangs and is not a performance expectation.
@@ -179,12 +181,15 @@ func (c *Cluster) down() {
 
 // checkNoMissedWork fails the test if a server's log shows that the controller missed work. The
 // controller should react to each catalog change immediately. It also scans the whole catalog
-// periodically. Any work that only this scan finds counts as missed.
+// periodically. Any work that only this scan finds counts as missed. A panic or a stall that the
+// daemon has contained fails the test too.
 func (c *Cluster) checkNoMissedWork() {
 	for _, s := range c.Servers() {
 		data, _ := os.ReadFile(s.LogPath())
-		if i := bytes.Index(data, []byte(controller.MissedMessage)); i >= 0 {
-			c.T.Errorf("%s: %s", s.Name, data[i:min(len(data), i+500)])
+		for _, message := range []string{controller.MissedMessage, panics.LogMessage, quarantine.StallMessage} {
+			if i := bytes.Index(data, []byte(message)); i >= 0 {
+				c.T.Errorf("%s: %s", s.Name, data[i:min(len(data), i+3000)])
+			}
 		}
 	}
 }

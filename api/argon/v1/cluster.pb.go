@@ -241,8 +241,10 @@ type Cluster struct {
 	// Unset if OpenID Connect is disabled.
 	IdentityProvider *IdentityProvider `protobuf:"bytes,71,opt,name=identity_provider,json=identityProvider,proto3" json:"identity_provider,omitempty"`
 	Console          *ConsoleStatus    `protobuf:"bytes,72,opt,name=console,proto3" json:"console,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The records and loops on which the leader has recently failed because of a bug. At most 100.
+	Faults        []*Fault `protobuf:"bytes,80,rep,name=faults,proto3" json:"faults,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Cluster) Reset() {
@@ -429,6 +431,103 @@ func (x *Cluster) GetConsole() *ConsoleStatus {
 	return nil
 }
 
+func (x *Cluster) GetFaults() []*Fault {
+	if x != nil {
+		return x.Faults
+	}
+	return nil
+}
+
+// Fault records that the leader panicked or stalled. A record with a fault is quarantined: the leader
+// skips it until a backoff has passed or a user has changed it.
+type Fault struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The kind and the ID of a record, or "loop" and the name of one of the leader's loops.
+	Kind  string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Id    string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Error string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	// The number of consecutive failures.
+	Failures uint32 `protobuf:"varint,4,opt,name=failures,proto3" json:"failures,omitempty"`
+	// True if the leader made no progress, and its daemon was restarted.
+	Stalled bool `protobuf:"varint,5,opt,name=stalled,proto3" json:"stalled,omitempty"`
+	// An opaque number that identifies the last change that a user made to the record.
+	Intent        int64 `protobuf:"varint,6,opt,name=intent,proto3" json:"intent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Fault) Reset() {
+	*x = Fault{}
+	mi := &file_argon_v1_cluster_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Fault) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Fault) ProtoMessage() {}
+
+func (x *Fault) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Fault.ProtoReflect.Descriptor instead.
+func (*Fault) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Fault) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Fault) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Fault) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *Fault) GetFailures() uint32 {
+	if x != nil {
+		return x.Failures
+	}
+	return 0
+}
+
+func (x *Fault) GetStalled() bool {
+	if x != nil {
+		return x.Stalled
+	}
+	return false
+}
+
+func (x *Fault) GetIntent() int64 {
+	if x != nil {
+		return x.Intent
+	}
+	return 0
+}
+
 // ClusterShutdown keeps workloads stopped without changing their desired state. The leader advances
 // it, and deletes it once all workloads may run again.
 type ClusterShutdown struct {
@@ -449,7 +548,7 @@ type ClusterShutdown struct {
 
 func (x *ClusterShutdown) Reset() {
 	*x = ClusterShutdown{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[1]
+	mi := &file_argon_v1_cluster_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -461,7 +560,7 @@ func (x *ClusterShutdown) String() string {
 func (*ClusterShutdown) ProtoMessage() {}
 
 func (x *ClusterShutdown) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[1]
+	mi := &file_argon_v1_cluster_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -474,7 +573,7 @@ func (x *ClusterShutdown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterShutdown.ProtoReflect.Descriptor instead.
 func (*ClusterShutdown) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ClusterShutdown) GetId() string {
@@ -526,7 +625,7 @@ type CaRotation struct {
 
 func (x *CaRotation) Reset() {
 	*x = CaRotation{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[2]
+	mi := &file_argon_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -538,7 +637,7 @@ func (x *CaRotation) String() string {
 func (*CaRotation) ProtoMessage() {}
 
 func (x *CaRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[2]
+	mi := &file_argon_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -551,7 +650,7 @@ func (x *CaRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CaRotation.ProtoReflect.Descriptor instead.
 func (*CaRotation) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CaRotation) GetStarted() *timestamppb.Timestamp {
@@ -586,7 +685,7 @@ type AppEtcd struct {
 
 func (x *AppEtcd) Reset() {
 	*x = AppEtcd{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[3]
+	mi := &file_argon_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -598,7 +697,7 @@ func (x *AppEtcd) String() string {
 func (*AppEtcd) ProtoMessage() {}
 
 func (x *AppEtcd) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[3]
+	mi := &file_argon_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -611,7 +710,7 @@ func (x *AppEtcd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppEtcd.ProtoReflect.Descriptor instead.
 func (*AppEtcd) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AppEtcd) GetId() string {
@@ -643,7 +742,7 @@ type AppEtcdMember struct {
 
 func (x *AppEtcdMember) Reset() {
 	*x = AppEtcdMember{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[4]
+	mi := &file_argon_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -655,7 +754,7 @@ func (x *AppEtcdMember) String() string {
 func (*AppEtcdMember) ProtoMessage() {}
 
 func (x *AppEtcdMember) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[4]
+	mi := &file_argon_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -668,7 +767,7 @@ func (x *AppEtcdMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppEtcdMember.ProtoReflect.Descriptor instead.
 func (*AppEtcdMember) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AppEtcdMember) GetServerId() string {
@@ -751,7 +850,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[5]
+	mi := &file_argon_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -763,7 +862,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[5]
+	mi := &file_argon_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -776,7 +875,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Settings) GetLease() *durationpb.Duration {
@@ -950,7 +1049,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[6]
+	mi := &file_argon_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -962,7 +1061,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[6]
+	mi := &file_argon_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -975,7 +1074,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Token) GetId() string {
@@ -1074,7 +1173,7 @@ type ClientCertificate struct {
 
 func (x *ClientCertificate) Reset() {
 	*x = ClientCertificate{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[7]
+	mi := &file_argon_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1086,7 +1185,7 @@ func (x *ClientCertificate) String() string {
 func (*ClientCertificate) ProtoMessage() {}
 
 func (x *ClientCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[7]
+	mi := &file_argon_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1099,7 +1198,7 @@ func (x *ClientCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientCertificate.ProtoReflect.Descriptor instead.
 func (*ClientCertificate) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ClientCertificate) GetSerial() string {
@@ -1208,7 +1307,7 @@ type IdentityProvider struct {
 
 func (x *IdentityProvider) Reset() {
 	*x = IdentityProvider{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[8]
+	mi := &file_argon_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +1319,7 @@ func (x *IdentityProvider) String() string {
 func (*IdentityProvider) ProtoMessage() {}
 
 func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[8]
+	mi := &file_argon_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +1332,7 @@ func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
 func (*IdentityProvider) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *IdentityProvider) GetIssuer() string {
@@ -1298,7 +1397,7 @@ type ConsoleStatus struct {
 
 func (x *ConsoleStatus) Reset() {
 	*x = ConsoleStatus{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[9]
+	mi := &file_argon_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1409,7 @@ func (x *ConsoleStatus) String() string {
 func (*ConsoleStatus) ProtoMessage() {}
 
 func (x *ConsoleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[9]
+	mi := &file_argon_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1422,7 @@ func (x *ConsoleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleStatus.ProtoReflect.Descriptor instead.
 func (*ConsoleStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ConsoleStatus) GetServerId() string {
@@ -1379,7 +1478,7 @@ var File_argon_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xad\b\n" +
+	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd6\b\n" +
 	"\aCluster\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
@@ -1404,7 +1503,15 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\trelay_ids\x18< \x03(\tR\brelayIds\x127\n" +
 	"\tha_paused\x18= \x01(\v2\x1a.google.protobuf.TimestampR\bhaPaused\x12G\n" +
 	"\x11identity_provider\x18G \x01(\v2\x1a.argon.v1.IdentityProviderR\x10identityProvider\x121\n" +
-	"\aconsole\x18H \x01(\v2\x17.argon.v1.ConsoleStatusR\aconsole\"\xc1\x02\n" +
+	"\aconsole\x18H \x01(\v2\x17.argon.v1.ConsoleStatusR\aconsole\x12'\n" +
+	"\x06faults\x18P \x03(\v2\x0f.argon.v1.FaultR\x06faults\"\x8f\x01\n" +
+	"\x05Fault\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x12\x1a\n" +
+	"\bfailures\x18\x04 \x01(\rR\bfailures\x12\x18\n" +
+	"\astalled\x18\x05 \x01(\bR\astalled\x12\x16\n" +
+	"\x06intent\x18\x06 \x01(\x03R\x06intent\"\xc1\x02\n" +
 	"\x0fClusterShutdown\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
@@ -1521,65 +1628,67 @@ func file_argon_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_argon_v1_cluster_proto_goTypes = []any{
 	(ShutdownPhase)(0),            // 0: argon.v1.ShutdownPhase
 	(Balance)(0),                  // 1: argon.v1.Balance
 	(CertificateSource)(0),        // 2: argon.v1.CertificateSource
 	(*Cluster)(nil),               // 3: argon.v1.Cluster
-	(*ClusterShutdown)(nil),       // 4: argon.v1.ClusterShutdown
-	(*CaRotation)(nil),            // 5: argon.v1.CaRotation
-	(*AppEtcd)(nil),               // 6: argon.v1.AppEtcd
-	(*AppEtcdMember)(nil),         // 7: argon.v1.AppEtcdMember
-	(*Settings)(nil),              // 8: argon.v1.Settings
-	(*Token)(nil),                 // 9: argon.v1.Token
-	(*ClientCertificate)(nil),     // 10: argon.v1.ClientCertificate
-	(*IdentityProvider)(nil),      // 11: argon.v1.IdentityProvider
-	(*ConsoleStatus)(nil),         // 12: argon.v1.ConsoleStatus
-	nil,                           // 13: argon.v1.ClusterShutdown.StartOrdersEntry
-	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
-	(*SecretValue)(nil),           // 15: argon.v1.SecretValue
-	(Priority)(0),                 // 16: argon.v1.Priority
-	(*durationpb.Duration)(nil),   // 17: google.protobuf.Duration
-	(CpuLevel)(0),                 // 18: argon.v1.CpuLevel
-	(Role)(0),                     // 19: argon.v1.Role
+	(*Fault)(nil),                 // 4: argon.v1.Fault
+	(*ClusterShutdown)(nil),       // 5: argon.v1.ClusterShutdown
+	(*CaRotation)(nil),            // 6: argon.v1.CaRotation
+	(*AppEtcd)(nil),               // 7: argon.v1.AppEtcd
+	(*AppEtcdMember)(nil),         // 8: argon.v1.AppEtcdMember
+	(*Settings)(nil),              // 9: argon.v1.Settings
+	(*Token)(nil),                 // 10: argon.v1.Token
+	(*ClientCertificate)(nil),     // 11: argon.v1.ClientCertificate
+	(*IdentityProvider)(nil),      // 12: argon.v1.IdentityProvider
+	(*ConsoleStatus)(nil),         // 13: argon.v1.ConsoleStatus
+	nil,                           // 14: argon.v1.ClusterShutdown.StartOrdersEntry
+	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*SecretValue)(nil),           // 16: argon.v1.SecretValue
+	(Priority)(0),                 // 17: argon.v1.Priority
+	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
+	(CpuLevel)(0),                 // 19: argon.v1.CpuLevel
+	(Role)(0),                     // 20: argon.v1.Role
 }
 var file_argon_v1_cluster_proto_depIdxs = []int32{
-	14, // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
-	8,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings
-	6,  // 2: argon.v1.Cluster.app_etcd:type_name -> argon.v1.AppEtcd
-	15, // 3: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
-	14, // 4: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
-	4,  // 5: argon.v1.Cluster.shutdown:type_name -> argon.v1.ClusterShutdown
-	5,  // 6: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
-	14, // 7: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
-	11, // 8: argon.v1.Cluster.identity_provider:type_name -> argon.v1.IdentityProvider
-	12, // 9: argon.v1.Cluster.console:type_name -> argon.v1.ConsoleStatus
-	14, // 10: argon.v1.ClusterShutdown.since:type_name -> google.protobuf.Timestamp
-	0,  // 11: argon.v1.ClusterShutdown.phase:type_name -> argon.v1.ShutdownPhase
-	16, // 12: argon.v1.ClusterShutdown.priority:type_name -> argon.v1.Priority
-	13, // 13: argon.v1.ClusterShutdown.start_orders:type_name -> argon.v1.ClusterShutdown.StartOrdersEntry
-	14, // 14: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
-	7,  // 15: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
-	17, // 16: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
-	17, // 17: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
-	17, // 18: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
-	17, // 19: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
-	1,  // 20: argon.v1.Settings.balance:type_name -> argon.v1.Balance
-	18, // 21: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
-	14, // 22: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
-	14, // 23: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	19, // 24: argon.v1.Token.roles:type_name -> argon.v1.Role
-	14, // 25: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
-	14, // 26: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
-	14, // 27: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
-	2,  // 28: argon.v1.ConsoleStatus.certificate_source:type_name -> argon.v1.CertificateSource
-	14, // 29: argon.v1.ConsoleStatus.certificate_expires:type_name -> google.protobuf.Timestamp
-	30, // [30:30] is the sub-list for method output_type
-	30, // [30:30] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	15, // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
+	9,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings
+	7,  // 2: argon.v1.Cluster.app_etcd:type_name -> argon.v1.AppEtcd
+	16, // 3: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
+	15, // 4: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
+	5,  // 5: argon.v1.Cluster.shutdown:type_name -> argon.v1.ClusterShutdown
+	6,  // 6: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
+	15, // 7: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
+	12, // 8: argon.v1.Cluster.identity_provider:type_name -> argon.v1.IdentityProvider
+	13, // 9: argon.v1.Cluster.console:type_name -> argon.v1.ConsoleStatus
+	4,  // 10: argon.v1.Cluster.faults:type_name -> argon.v1.Fault
+	15, // 11: argon.v1.ClusterShutdown.since:type_name -> google.protobuf.Timestamp
+	0,  // 12: argon.v1.ClusterShutdown.phase:type_name -> argon.v1.ShutdownPhase
+	17, // 13: argon.v1.ClusterShutdown.priority:type_name -> argon.v1.Priority
+	14, // 14: argon.v1.ClusterShutdown.start_orders:type_name -> argon.v1.ClusterShutdown.StartOrdersEntry
+	15, // 15: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
+	8,  // 16: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
+	18, // 17: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
+	18, // 18: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
+	18, // 19: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
+	18, // 20: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
+	1,  // 21: argon.v1.Settings.balance:type_name -> argon.v1.Balance
+	19, // 22: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
+	15, // 23: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
+	15, // 24: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	20, // 25: argon.v1.Token.roles:type_name -> argon.v1.Role
+	15, // 26: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
+	15, // 27: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
+	15, // 28: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
+	2,  // 29: argon.v1.ConsoleStatus.certificate_source:type_name -> argon.v1.CertificateSource
+	15, // 30: argon.v1.ConsoleStatus.certificate_expires:type_name -> google.protobuf.Timestamp
+	31, // [31:31] is the sub-list for method output_type
+	31, // [31:31] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_proto_init() }
@@ -1596,7 +1705,7 @@ func file_argon_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_proto_rawDesc), len(file_argon_v1_cluster_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -118,34 +118,39 @@ func (p *Pass) Plan() {
 		ids[id] = true
 	}
 	for id := range ids {
-		image := p.plan.State.Images.Get(id)
-		from := p.imageSources(image)
-		use := imageUse{read: lineage.ImageInUse(p.plan.State, id, rc.ServerID), run: toRun[id]}
-		step := nextForImage(image, rc.ServerID, rc.images[id], len(from) > 0, use)
-		if rc.images[id] && rc.idle.expired(image, use.run, p.plan.Now) && step == noImageStep {
-			step = removeTree
-		}
-		j := reconcile.Job{Step: step.String()}
-		switch step {
-		case noImageStep:
-			continue
-		case fetch:
-			j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.fetch(ctx, image, from) }
-		case fetchToRun:
-			j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.fetchToRun(ctx, image, from) }
-		case confirm:
-			j.Run = func(ctx context.Context) error { return rc.setReady(ctx, id, true) }
-		case recheck:
-			j.Run = func(ctx context.Context) error { return rc.recheckImage(ctx, id) }
-		case keepImage:
-			j.Run = func(ctx context.Context) error { return rc.Request(ctx, id) }
-		case removeTree:
-			j.Run = func(ctx context.Context) error { return rc.removeTree(ctx, id) }
-		case deleteImage:
-			j.Run = func(ctx context.Context) error { return rc.deleteImage(ctx, id) }
-		}
-		p.plan.Add("image/"+id, j)
+		_ = p.plan.Object(catalog.KindImage, id, func() { p.planImage(id, toRun[id]) })
 	}
+}
+
+func (p *Pass) planImage(id string, toRun bool) {
+	rc := p.rc
+	image := p.plan.State.Images.Get(id)
+	from := p.imageSources(image)
+	use := imageUse{read: lineage.ImageInUse(p.plan.State, id, rc.ServerID), run: toRun}
+	step := nextForImage(image, rc.ServerID, rc.images[id], len(from) > 0, use)
+	if rc.images[id] && rc.idle.expired(image, use.run, p.plan.Now) && step == noImageStep {
+		step = removeTree
+	}
+	j := reconcile.Job{Step: step.String()}
+	switch step {
+	case noImageStep:
+		return
+	case fetch:
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.fetch(ctx, image, from) }
+	case fetchToRun:
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.fetchToRun(ctx, image, from) }
+	case confirm:
+		j.Run = func(ctx context.Context) error { return rc.setReady(ctx, id, true) }
+	case recheck:
+		j.Run = func(ctx context.Context) error { return rc.recheckImage(ctx, id) }
+	case keepImage:
+		j.Run = func(ctx context.Context) error { return rc.Request(ctx, id) }
+	case removeTree:
+		j.Run = func(ctx context.Context) error { return rc.removeTree(ctx, id) }
+	case deleteImage:
+		j.Run = func(ctx context.Context) error { return rc.deleteImage(ctx, id) }
+	}
+	p.plan.Add("image/"+id, j)
 }
 
 // imageSources returns the other live servers that have a ready copy of the image.

@@ -38,32 +38,36 @@ type checkpoints struct {
 }
 
 func (p *Pass) planCheckpoints() {
-	rc := p.rc
 	for c := range p.ownCheckpoints() {
-		m, key := p.plan.State.Machines.Get(c.GetMachineId()), "checkpoint/"+c.GetMeta().GetId()
-		var seen machineSeen
-		local := rc.table.machines[c.GetMachineId()]
-		if local != nil {
-			seen = p.observeMachine("machine/"+c.GetMachineId(), m, local)
-		}
-		step := nextForCheckpoint(c, m, rc.ServerID, seen, p.plan.Running(key) != nil, p.plan.Allowed)
-		j := reconcile.Job{Step: step.String()}
-		switch step {
-		case noCheckpointStep:
-			continue
-		case take:
-			var g *guest
-			if local != nil {
-				g = local.guests[m.GetAssignment().GetEpoch()]
-			}
-			j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.takeCheckpoint(ctx, c, m, g) }
-		case abandon:
-			j.Run = func(ctx context.Context) error {
-				return rc.checkpoints.failCheckpoint(ctx, c, errors.New("the server's daemon exited before the checkpoint completed"))
-			}
-		}
-		p.plan.Add(key, j)
+		_ = p.plan.Object(catalog.KindCheckpoint, c.GetMeta().GetId(), func() { p.planCheckpoint(c) })
 	}
+}
+
+func (p *Pass) planCheckpoint(c *argonv1.Checkpoint) {
+	rc := p.rc
+	m, key := p.plan.State.Machines.Get(c.GetMachineId()), "checkpoint/"+c.GetMeta().GetId()
+	var seen machineSeen
+	local := rc.table.machines[c.GetMachineId()]
+	if local != nil {
+		seen = p.observeMachine("machine/"+c.GetMachineId(), m, local)
+	}
+	step := nextForCheckpoint(c, m, rc.ServerID, seen, p.plan.Running(key) != nil, p.plan.Allowed)
+	j := reconcile.Job{Step: step.String()}
+	switch step {
+	case noCheckpointStep:
+		return
+	case take:
+		var g *guest
+		if local != nil {
+			g = local.guests[m.GetAssignment().GetEpoch()]
+		}
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.takeCheckpoint(ctx, c, m, g) }
+	case abandon:
+		j.Run = func(ctx context.Context) error {
+			return rc.checkpoints.failCheckpoint(ctx, c, errors.New("the server's daemon exited before the checkpoint completed"))
+		}
+	}
+	p.plan.Add(key, j)
 }
 
 // ownCheckpoints returns the checkpoints that this server is taking and those that belong to its

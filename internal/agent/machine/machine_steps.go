@@ -65,9 +65,22 @@ func (p *Pass) planMachines() {
 			delete(rc.table.machines, id)
 			continue
 		}
-		p.planMachine(id, m, local)
+		err := p.plan.Object(catalog.KindMachine, id, func() { p.planMachine(id, m, local) })
+		if err != nil && len(local.guests) == 0 && p.plan.Allowed && reconcile.AssignedTo(m, rc.ServerID) {
+			p.planReport(m, observation{state: stateFailed, reason: err.Error()})
+		}
 	}
 	p.planStarts()
+}
+
+// planReport plans to write an observation to a machine's status, if they differ.
+func (p *Pass) planReport(m *argonv1.Machine, o observation) {
+	if !p.rc.differs(o, m, p.plan.Now) {
+		return
+	}
+	rc, name := p.rc, p.serverName()
+	report := func(ctx context.Context) error { return rc.report(ctx, m, name, o) }
+	p.plan.Add("status/"+m.GetMeta().GetId(), reconcile.Job{Step: fmt.Sprint(o), Run: report})
 }
 
 func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
@@ -80,9 +93,8 @@ func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 	p.planNextImage(m, local)
 	o, ok := observe(m, rc.ServerID, seen, p.plan.Allowed)
 	o.prepared, o.lastFailure = local.prepared, local.crash
-	if o = explainShutdown(o, p.plan.State.Cluster, m); ok && rc.differs(o, m, p.plan.Now) {
-		name := p.serverName()
-		p.plan.Add("status/"+id, reconcile.Job{Step: fmt.Sprint(o), Run: func(ctx context.Context) error { return rc.report(ctx, m, name, o) }})
+	if ok {
+		p.planReport(m, explainShutdown(o, p.plan.State.Cluster, m))
 	}
 	p.planMigration(id, m, local)
 	p.planArrival(id, m, local)

@@ -10,6 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -28,7 +29,8 @@ func (p *Pass) Watch(ctx context.Context) {
 			if g.adopted && !g.watched {
 				g.watched = true
 				p.rc.jobs.Go(func() { p.rc.monitor.watch(ctx, g) })
-				p.rc.jobs.Go(func() { p.rc.monitor.pollGuestAgent(ctx, g) })
+				// The guest controls the replies of its agent. A panic ends only the polling.
+				p.rc.jobs.Go(func() { _ = panics.Run(func() { p.rc.monitor.pollGuestAgent(ctx, g) }) })
 			}
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/volume/ceph/rbd"
 )
 
@@ -33,15 +34,19 @@ func (r Reconciler) Plan(plan *reconcile.Plan, hasImage func(imageID string) boo
 		if v.GetMaintenanceServerId() != r.ServerID {
 			continue
 		}
-		for _, i := range v.GetRbdImages() {
-			task, base := rbd.NextTask(v, i), i.GetBaseImageId()
-			job := reconcile.Job{Step: string(task), Cancelable: true, Run: func(ctx context.Context) error { return r.Images.Maintain(ctx, v, i) }}
-			if task == rbd.TaskCreate && base != "" && !hasImage(base) {
-				job.Step, job.Run = "fetch image", func(ctx context.Context) error { return r.RequestImage(ctx, base) }
-			}
-			if task != rbd.TaskNone {
-				plan.Add("rbd/"+i.GetName(), job)
-			}
+		_ = plan.Object(catalog.KindVolume, v.GetMeta().GetId(), func() { r.planVolume(plan, v, hasImage) })
+	}
+}
+
+func (r Reconciler) planVolume(plan *reconcile.Plan, v *argonv1.Volume, hasImage func(imageID string) bool) {
+	for _, i := range v.GetRbdImages() {
+		task, base := rbd.NextTask(v, i), i.GetBaseImageId()
+		job := reconcile.Job{Step: string(task), Cancelable: true, Run: func(ctx context.Context) error { return r.Images.Maintain(ctx, v, i) }}
+		if task == rbd.TaskCreate && base != "" && !hasImage(base) {
+			job.Step, job.Run = "fetch image", func(ctx context.Context) error { return r.RequestImage(ctx, base) }
+		}
+		if task != rbd.TaskNone {
+			plan.Add("rbd/"+i.GetName(), job)
 		}
 	}
 }

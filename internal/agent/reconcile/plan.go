@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // Plan holds the inputs of one pass and collects the jobs that the reconcilers want to run.
@@ -37,6 +39,30 @@ func (p *Plan) Begin(st *catalog.State, allowed func(revision int64) bool) {
 
 // Add plans a job. The key names the object that the job works on.
 func (p *Plan) Add(key string, j Job) { p.jobs[key] = j }
+
+// Object calls plan, which plans the jobs of one record. If plan panics, the record gets an event
+// and is not planned again until its backoff has passed. Until then, Object returns the panic as an
+// error.
+func (p *Plan) Object(kind, id string, plan func()) error {
+	key := "plan/" + kind + "/" + id
+	last := p.runner.failed[key]
+	if p.Now.Before(last.at) {
+		return last.err
+	}
+	err := panics.Run(plan)
+	if err == nil {
+		return nil
+	}
+	p.runner.failed[key] = retry{failures: last.failures + 1, at: p.Now.Add(Pause(last.failures + 1)), err: err}
+	if meta := p.State.Meta(catalog.Ref{Kind: kind, ID: id}); meta != nil && last.failures == 0 {
+		event := record.InternalErrorEvent(kind, meta, err.Error())
+		p.Add("event/"+key, Job{Step: "report", Run: func(ctx context.Context) error {
+			p.runner.env.Emit(ctx, event)
+			return nil
+		}})
+	}
+	return err
+}
 
 // Running returns the running job with this key, or nil. The caller must not modify the job.
 func (p *Plan) Running(key string) *Job { return p.runner.running[key] }

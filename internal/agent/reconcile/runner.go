@@ -3,8 +3,11 @@ package reconcile
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // Runner executes the jobs that reconcile passes plan, at most one at a time for each key. Its
@@ -91,11 +94,34 @@ func (rn *Runner) launch(ctx context.Context, key string, j *Job) {
 	ctx, j.cancel = context.WithCancel(ctx)
 	rn.running[key] = j
 	rn.wg.Go(func() {
-		err := j.Run(ctx)
+		err := rn.contain(ctx, j.Run)
 		cancelled := ctx.Err() != nil
 		j.cancel()
 		rn.finish(key, j.Step, err, cancelled)
 	})
+}
+
+// deadlockTimeout is the time within which a pass must end after a job has panicked.
+const deadlockTimeout = time.Minute
+
+// contain calls run, and converts a panic into an error. A job that panics may leave a reconciler's
+// mutex locked. The server would then keep its lease but reconcile nothing, so contain crashes the
+// daemon unless another pass ends.
+func (rn *Runner) contain(ctx context.Context, run func(context.Context) error) error {
+	var result error
+	failure := panics.Run(func() { result = run(ctx) })
+	if failure == nil {
+		return result
+	}
+	passed := rn.Passed()
+	rn.Wake()
+	select {
+	case <-passed:
+	case <-ctx.Done():
+	case <-time.After(deadlockTimeout):
+		panic(fmt.Errorf("the agent is deadlocked: %w", failure))
+	}
+	return failure
 }
 
 // finish records a job's result. A failed job is retried with increasing backoff.

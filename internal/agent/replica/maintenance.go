@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	device "github.com/argon-cluster/argon/internal/volume"
@@ -67,7 +68,7 @@ func (p *Pass) planMaintenance() {
 	rc := p.rc
 	for v, r := range placement.ReplicasOn(p.plan.State, rc.ServerID) {
 		if slices.Contains(rc.replicas[v.GetMeta().GetId()], r.GetId()) {
-			p.planReplicaMaintenance(v, r)
+			_ = p.plan.Object(catalog.KindVolume, v.GetMeta().GetId(), func() { p.planReplicaMaintenance(v, r) })
 		}
 	}
 }

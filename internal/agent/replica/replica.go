@@ -109,19 +109,24 @@ func (p *Pass) planReplicas() {
 	rc := p.rc
 	disks := sync.OnceValue(func() *placement.Disks { return placement.DisksOf(p.plan.State, p.own, rc.disk.usage) })
 	for v, r := range placement.ReplicasOn(p.plan.State, rc.ServerID) {
-		seen := p.observeBase(v, r)
-		seen.bad = record.OnBadDisk(p.own, r)
-		seen.exists = slices.Contains(rc.replicas[v.GetMeta().GetId()], r.GetId())
-		if record.AwaitsDisk(r) && len(p.own.GetDisks()) > 1 {
-			p.planDiskChoice(disks(), v, r, seen.exists)
-			continue
-		}
-		seen.spare = v.GetAttachment() == nil && slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
-			return o.GetId() != r.GetId() && record.InSync(o) && placement.Alive(p.plan.State, o.GetServerId())
-		})
-		step, behind := nextForReplica(v, r, seen)
-		p.addReplica(step, v, r, behind)
+		_ = p.plan.Object(catalog.KindVolume, v.GetMeta().GetId(), func() { p.planReplica(v, r, disks) })
 	}
+}
+
+func (p *Pass) planReplica(v *argonv1.Volume, r *argonv1.Replica, disks func() *placement.Disks) {
+	rc := p.rc
+	seen := p.observeBase(v, r)
+	seen.bad = record.OnBadDisk(p.own, r)
+	seen.exists = slices.Contains(rc.replicas[v.GetMeta().GetId()], r.GetId())
+	if record.AwaitsDisk(r) && len(p.own.GetDisks()) > 1 {
+		p.planDiskChoice(disks(), v, r, seen.exists)
+		return
+	}
+	seen.spare = v.GetAttachment() == nil && slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
+		return o.GetId() != r.GetId() && record.InSync(o) && placement.Alive(p.plan.State, o.GetServerId())
+	})
+	step, behind := nextForReplica(v, r, seen)
+	p.addReplica(step, v, r, behind)
 }
 
 func replicaJob(v *argonv1.Volume, r *argonv1.Replica) string {

@@ -96,7 +96,9 @@ func (p *Pass) Plan(guests Guests) {
 			delete(rc.volumes, id)
 			continue
 		}
-		p.planVolume(id, v, local, guests)
+		if err := p.plan.Object(catalog.KindVolume, id, func() { p.planVolume(id, v, local, guests) }); err != nil {
+			local.why = err.Error()
+		}
 	}
 }
 

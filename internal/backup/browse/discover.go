@@ -9,12 +9,11 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/sync/errgroup"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/fsreader"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // shareRoot is the directory of a share's volume that package fileserver exports.
@@ -103,7 +102,7 @@ func (b *browser) openItem(ctx context.Context, r *repo.Repository, item *argonv
 	}
 	cached := blob.Reader(ctx)
 	return disk{item.GetName(), newSection(blob.Size(), func(p []byte, off int64) error {
-		var reads errgroup.Group
+		reads := panics.NewGroup()
 		for n := 0; n < len(p); n += repo.ChunkSize {
 			reads.Go(func() error {
 				_, err := cached.ReadAt(p[n:min(len(p), n+repo.ChunkSize)], off+int64(n))

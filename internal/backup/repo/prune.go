@@ -10,10 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/argon-cluster/argon/internal/backup/backend"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // Pruning takes no lock. It upholds B2 with these steps:
@@ -271,7 +270,7 @@ func (p *pruner) openSessions(ctx context.Context, now time.Time) (open []string
 
 // sweep deletes the published copies that are still unused.
 func (p *pruner) sweep(ctx context.Context, published tagSet, size int64) error {
-	g, running := errgroup.WithContext(ctx)
+	g, running := panics.WithContext(ctx)
 	g.SetLimit(concurrency)
 	var freed atomic.Int64
 	err := p.backend.List(running, chunksDir, func(o backend.Object) error {

@@ -24,9 +24,9 @@ import (
 	"time"
 
 	"github.com/klauspost/compress/zstd"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/argon-cluster/argon/internal/backup/backend"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 const (
@@ -158,7 +158,7 @@ func (r *Repository) objects(ctx context.Context, dir string) (list []backend.Ob
 
 // parallel calls do for 0 to n-1 with bounded concurrency, and returns the first error.
 func parallel(ctx context.Context, n int, do func(ctx context.Context, i int) error) error {
-	g, running := errgroup.WithContext(ctx)
+	g, running := panics.WithContext(ctx)
 	var next atomic.Int64
 	for range min(n, concurrency) {
 		g.Go(func() error {

@@ -13,12 +13,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/backend"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // WriteOptions configures a Writer.
@@ -179,7 +179,7 @@ func (w *Writer) WriteStream(ctx context.Context, from io.Reader) (*argonv1.Back
 // streamPage stores the next pageSpan bytes of a stream, or the rest of it.
 func (w *Writer) streamPage(ctx context.Context, from io.Reader) (_ node, size int64, err error) {
 	page, count := newNode(pageSpan, ChunkSize), 0
-	g, running := errgroup.WithContext(ctx)
+	g, running := panics.WithContext(ctx)
 	g.SetLimit(concurrency)
 	for ; count < pageChunks && size%ChunkSize == 0 && running.Err() == nil; count++ {
 		buf, i := w.repo.buffers.Get().(*buffer), count

@@ -33,6 +33,11 @@ func ImageEvent(i *argonv1.Image, severity argonv1.Severity, reason, message str
 	return event("image", i.GetMeta(), severity, reason, message)
 }
 
+// InternalErrorEvent returns the event for a bug that prevents the work on a record of any kind.
+func InternalErrorEvent(kind string, about *argonv1.Meta, message string) *argonv1.Event {
+	return event(kind, about, argonv1.Severity_SEVERITY_ERROR, "internal-error", message)
+}
+
 func event(kind string, about *argonv1.Meta, severity argonv1.Severity, reason, message string) *argonv1.Event {
 	return &argonv1.Event{
 		Severity: severity, Kind: kind, SubjectId: about.GetId(), SubjectName: about.GetName(), Project: about.GetProject(),

@@ -107,6 +107,7 @@ func runServer(sess *session.Session, cmd *cobra.Command, f *serverFlags) error 
 	output := logfile.New(daemon.LogDir(sess.Dir), sess.Err)
 	defer output.Close()
 	log = slog.New(slog.NewTextHandler(output, &slog.HandlerOptions{Level: level}))
+	slog.SetDefault(log) // The stacks of recovered panics go to the default logger.
 	restart := make(chan os.Signal, 1)
 	signal.Notify(restart, syscall.SIGHUP)
 	defer signal.Stop(restart)

@@ -7,12 +7,11 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/sync/errgroup"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
+	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -41,7 +40,7 @@ func (c Service) resolveImages(ctx context.Context, desired []*Document, policy 
 		return nil, err
 	}
 	c.Images.PendingLogins = declaredLogins(desired)
-	lookups, ctx := errgroup.WithContext(ctx)
+	lookups, ctx := panics.WithContext(ctx)
 	lookups.SetLimit(maxLookups)
 	stale := make([][]string, len(desired))
 	for n, d := range desired {

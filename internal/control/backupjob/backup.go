@@ -24,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -192,7 +193,7 @@ func (u uploader) uploadStream(ctx context.Context, produce func(context.Context
 	defer from.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	producer.Go(func() { to.CloseWithError(produce(ctx, to)) })
+	producer.Go(func() { to.CloseWithError(panics.Catch(func() error { return produce(ctx, to) })) })
 	return u.writer.WriteStream(ctx, readerFunc(func(p []byte) (int, error) {
 		n, err := from.Read(p)
 		return n, cmp.Or(u.consume(ctx, n), err)

@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/shareops"
 	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/archive"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -184,7 +185,11 @@ func (r *restorer) download(ctx context.Context, blob *repo.Blob, to io.Writer) 
 		errs := make([]error, len(chunks))
 		var reads sync.WaitGroup
 		for i, c := range chunks {
-			reads.Go(func() { errs[i] = blob.ReadChunk(ctx, buf[i*repo.ChunkSize:][:c.Len()], c.Start) })
+			reads.Go(func() {
+				errs[i] = panics.Catch(func() error {
+					return blob.ReadChunk(ctx, buf[i*repo.ChunkSize:][:c.Len()], c.Start)
+				})
+			})
 		}
 		reads.Wait()
 		for i, err := range errs {

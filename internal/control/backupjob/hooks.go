@@ -8,14 +8,13 @@ import (
 	"maps"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 const defaultHookTimeout = time.Minute
@@ -73,7 +72,7 @@ func (j *job) runHook(ctx context.Context, g *argonv1.App, instances map[uint32]
 	timeout := cmp.Or(g.GetSpec().GetBackupHooks().GetTimeout().AsDuration(), defaultHookTimeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var hooks errgroup.Group
+	hooks := panics.NewGroup()
 	for number := range instances {
 		hooks.Go(func() error {
 			call := &hookCall{done: ctx.Done(), requests: []*argonv1.ExecInAppRequest{

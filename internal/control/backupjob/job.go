@@ -24,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/backupops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 const (
@@ -83,7 +84,11 @@ func (j *job) run(ctx context.Context) {
 	}
 	var reporting sync.WaitGroup
 	reporting.Go(func() { j.report(work, stop) })
-	result, err := j.execute(work)
+	var result string
+	err = panics.Catch(func() (err error) {
+		result, err = j.execute(work)
+		return err
+	})
 	if err != nil {
 		err = cmp.Or(context.Cause(work), err)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/backupops"
+	"github.com/argon-cluster/argon/internal/control/quarantine"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -26,7 +27,10 @@ const (
 )
 
 // Leader starts scheduled jobs, assigns jobs to servers, and deletes old job records.
-type Leader struct{ Parts *ops.Parts }
+type Leader struct {
+	Parts *ops.Parts
+	Guard *quarantine.Guard
+}
 
 // Run works until ctx is done. The server must hold the whole catalog.
 func (l Leader) Run(ctx context.Context) error {
@@ -70,11 +74,19 @@ func each(ctx context.Context, jobs []*argonv1.BackupJob, write func(context.Con
 // schedule starts the jobs that are due. After an outage, a schedule fires only once.
 func (l Leader) schedule(ctx context.Context, st *catalog.State) (err error) {
 	now := l.Parts.Now()
-	for p := range st.BackupPolicies.Values() {
-		if spec := p.GetSpec(); !spec.GetPaused() && backups.Due(spec.GetSchedule(), spec.GetTimeZone(), p.GetScheduled().AsTime(), now) {
+	for id, p := range st.BackupPolicies.All() {
+		var jobs []*argonv1.BackupJob
+		var due bool
+		l.Guard.Do(st, catalog.Ref{Kind: catalog.KindBackupPolicy, ID: id}, func() {
+			spec, last := p.GetSpec(), p.GetScheduled().AsTime()
+			if !spec.GetPaused() && backups.Due(spec.GetSchedule(), spec.GetTimeZone(), last, now) {
+				jobs, due = backups.PolicyJobs(st, p), true
+			}
+		})
+		if due {
 			p = proto.CloneOf(p)
 			p.Scheduled = timestamppb.New(now)
-			err = errors.Join(err, l.fire(ctx, st, p, backups.PolicyJobs(st, p)...))
+			err = errors.Join(err, l.fire(ctx, st, p, jobs...))
 		}
 	}
 	for t := range st.BackupTargets.Values() {

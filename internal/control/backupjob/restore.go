@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize/english"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -22,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/backupops"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // A subject is restored in three steps. Its networks, images and secrets are created if they are missing.
@@ -108,7 +108,7 @@ func (j *job) restoreEntries(ctx context.Context, created func(*restoreJob) erro
 
 // forEach runs a step concurrently for the entries that have not failed.
 func (r *restoreJob) forEach(ctx context.Context, entries []*restorer, step func(*restorer, context.Context) error) error {
-	var steps errgroup.Group
+	steps := panics.NewGroup()
 	steps.SetLimit(parallelRestores)
 	for _, e := range entries {
 		if ctx.Err() != nil || e.entry().GetError() != "" {

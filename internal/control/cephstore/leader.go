@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 	"github.com/argon-cluster/argon/internal/volume/ceph/probe"
@@ -103,7 +104,7 @@ func (m *manager) run(ctx context.Context) {
 		if s == nil {
 			return
 		}
-		if err := m.pass(ctx, st, s); err != nil && ctx.Err() == nil {
+		if err := panics.Catch(func() error { return m.pass(ctx, st, s) }); err != nil && ctx.Err() == nil {
 			m.Log.Warn("failed to manage Ceph store", "store", s.GetMeta().GetName(), "err", err)
 		}
 		if backoff.Sleep(ctx, busyInterval) != nil || changing(st, s) {

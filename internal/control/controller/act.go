@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // This file applies the controller's planned actions to the catalog. Actions that share no record
@@ -103,7 +104,7 @@ func (o Options) applyRound(ctx context.Context, p *Planner, round []Action) (ma
 // action is not applied if its record was modified concurrently. The controller's next pass then
 // plans again with the new record.
 func (o Options) change(ctx context.Context, actions []Action) (done, left []Action, err error) {
-	switch err := o.commit(ctx, actions...); {
+	switch err := panics.Catch(func() error { return o.commit(ctx, actions...) }); {
 	case err == nil:
 		return o.clear(ctx, actions)
 	case len(actions) > 1 && !catalog.Unavailable(err) && ctx.Err() == nil:

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/placement/balance"
+	"github.com/argon-cluster/argon/internal/control/quarantine"
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -48,11 +49,16 @@ type balancer struct {
 
 // Balance returns the rebalancing moves to start now, within the limits of the cluster settings.
 // Call it only after a call to Plan has returned no actions.
-func (p *Planner) Balance() []Action {
+func (p *Planner) Balance() (moves []Action) {
+	p.about(quarantine.Loop("rebalancing"), func() { moves = p.balance() })
+	return moves
+}
+
+func (p *Planner) balance() []Action {
 	if p.now.Before(p.balancer.lastSearch.Add(balanceInterval)) || !balance.Enabled(p.st) || balance.WaitReason(p.st, p.now, p.seen.Lost) != "" {
 		return nil
 	}
-	p.balancer.lastSearch, p.actions, p.subject = p.now, nil, catalog.Ref{Kind: catalog.KindCluster}
+	p.balancer.lastSearch, p.actions = p.now, nil
 	most := max(2, p.st.Leases.Len()/serversPerMove) - balance.Advancing(p.st, p.now)
 	if asked := p.st.Cluster.GetRebalanceRequested().AsTime(); !asked.Equal(p.balancer.requested) {
 		p.balancer.requested, p.balancer.search = asked, balance.Search{} // previously skipped objects may now be movable

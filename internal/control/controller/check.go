@@ -9,6 +9,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/quarantine"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 const (
@@ -29,6 +31,7 @@ const (
 // that Planner does not track, so incremental planning would never have produced that action.
 type check struct {
 	log     *slog.Logger
+	guard   *quarantine.Guard
 	next    time.Time
 	running sync.WaitGroup
 	// found receives the result of the full-catalog check: the records that appear to need an
@@ -90,11 +93,15 @@ func (c *check) start(s planInput) {
 	c.running.Go(func() {
 		began := time.Now()
 		records := map[catalog.Ref]struct{}{}
-		for _, a := range Plan(s.st, s.now, s.seen, nil) {
-			if !a.EventOnly {
-				records[a.subject] = struct{}{}
+		p := NewPlanner()
+		p.guard = c.guard
+		_ = panics.Run(func() { // A check that fails finds nothing.
+			for _, a := range p.Plan(s.st, catalog.Changes{All: true}, s.now, s.seen) {
+				if !a.EventOnly {
+					records[a.subject] = struct{}{}
+				}
 			}
-		}
+		})
 		found <- finding{records, time.Since(began)}
 	})
 }

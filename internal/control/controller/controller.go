@@ -2,7 +2,7 @@
 // fail over the machines of lost servers, replace lost replicas and image copies, complete
 // removals, and schedule volume scrubs.
 //
-// Plan is a pure function from the catalog to a list of changes, and Run is a thin loop that
+// Planner is a pure function from the catalog to a list of changes, and Run is a thin loop that
 // applies those changes with compare-and-swap. The workload lifecycle belongs in package workload,
 // server selection in package placement, and anything that touches guests, volumes or disks in
 // package agent.
@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/quarantine"
 )
 
 // Options configures the leader's loop.
@@ -29,6 +30,8 @@ type Options struct {
 	Store    *catalog.Store
 	// Observer watches the same catalog as Store and runs for the lifetime of this server.
 	Observer *Observer
+	// Guard quarantines the records that cannot be planned. If it is nil, a panic is not recovered.
+	Guard *quarantine.Guard
 	// Tick bounds the delay of time-triggered work, such as the end of a grace period. The default
 	// is one second.
 	Tick time.Duration
@@ -36,6 +39,9 @@ type Options struct {
 	Planned func(time.Duration)
 	Log     *slog.Logger
 }
+
+// Name is the name of the controller among the leader's loops.
+const Name = "controller"
 
 // planSlice is the number of records that one controller pass takes from the backlog of unprocessed
 // records. slicePause is the delay before the next pass takes more.
@@ -55,14 +61,15 @@ func Run(ctx context.Context, o Options) error {
 	}
 	tick := time.NewTicker(o.Tick)
 	defer tick.Stop()
-	p, c := NewPlanner(), &check{log: o.Log, sync: o.Observer.view.Sync}
-	p.queue.slice = planSlice
+	p, c := NewPlanner(), &check{log: o.Log, guard: o.Guard, sync: o.Observer.view.Sync}
+	p.guard, p.queue.slice = o.Guard, planSlice
 	defer c.running.Wait()
 	for {
 		changed := o.Observer.view.Changed()
 		if s := o.Observer.take(); s.st != nil {
 			began := time.Now()
-			plan := p.Plan(s.st, s.changes, s.now, s.seen)
+			var plan []Action
+			o.Guard.Watch(s.st, quarantine.Loop(Name), func() { plan = p.Plan(s.st, s.changes, s.now, s.seen) })
 			took := time.Since(began)
 			if o.Planned(took); c.next.IsZero() { // Postpone the first check for missed changes, because a new leader plans every record anyway.
 				c.next = began.Add(checkCostRatio * took)

@@ -152,3 +152,11 @@ func reasons(actions []Action) []string {
 	}
 	return out
 }
+
+// Plan returns the actions for the whole catalog, without using any state from an earlier call. The
+// "told" argument holds the servers that have already been reported as lost.
+func Plan(st *catalog.State, now time.Time, seen Observation, told map[string]bool) []Action {
+	p := NewPlanner()
+	p.reportedLost = told
+	return p.Plan(st, catalog.Changes{All: true}, now, seen)
+}

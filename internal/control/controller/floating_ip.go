@@ -17,17 +17,19 @@ import (
 // planned proves nothing about the old server.
 func (p *Planner) floatingIPs(st *catalog.State) {
 	for a := range st.FloatingIPsUnsettled() {
-		p.subject, p.assumed.current = catalog.Ref{Kind: catalog.KindFloatingIP, ID: a.GetMeta().GetId()}, nil
-		next, name := proto.CloneOf(a), a.GetMeta().GetName()
-		next.PendingReleases = slices.DeleteFunc(next.PendingReleases, func(r *argonv1.FloatingIPRelease) bool { return p.fenced(st, r) })
-		switch left := len(next.GetPendingReleases()); {
-		case left == 0 && a.GetRemoving():
-			p.act(Action{Why: "floating IP " + name + " removed", Delete: []proto.Message{a}})
-		case left < len(a.GetPendingReleases()):
-			p.act(Action{Why: "floating IP " + name + " is released by a fenced server", Put: []proto.Message{next}})
-		}
+		p.about(catalog.Ref{Kind: catalog.KindFloatingIP, ID: a.GetMeta().GetId()}, func() { p.floatingIP(st, a) })
 	}
-	p.assumed.current = nil
+}
+
+func (p *Planner) floatingIP(st *catalog.State, a *argonv1.FloatingIP) {
+	next, name := proto.CloneOf(a), a.GetMeta().GetName()
+	next.PendingReleases = slices.DeleteFunc(next.PendingReleases, func(r *argonv1.FloatingIPRelease) bool { return p.fenced(st, r) })
+	switch left := len(next.GetPendingReleases()); {
+	case left == 0 && a.GetRemoving():
+		p.act(Action{Why: "floating IP " + name + " removed", Delete: []proto.Message{a}})
+	case left < len(a.GetPendingReleases()):
+		p.act(Action{Why: "floating IP " + name + " is released by a fenced server", Put: []proto.Message{next}})
+	}
 }
 
 // fenced reports whether the server of a pending release can no longer answer for the address. A

@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/quarantine"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -39,6 +40,13 @@ type Planner struct {
 	// scrubbing is true while a volume is being scrubbed. Other volumes wait in scrubQueue.
 	scrubbing bool
 
+	// guard isolates the records from each other. It may be nil.
+	guard *quarantine.Guard
+	// tainted is true after a panic, which may have left st and the ledger half changed.
+	tainted bool
+	// panicked holds the subjects whose planning has panicked since Plan was called.
+	panicked map[catalog.Ref]bool
+
 	queue *workQueue
 	// ledger tracks the capacity that is used on each server in the catalog state st. The planner
 	// must go through the ledger to change the machines, volumes and images in st.
@@ -64,6 +72,19 @@ func NewPlanner() *Planner {
 // Plan returns the actions to take now. The "changes" argument lists the catalog changes since the
 // previous call. The "seen" argument must be an Observation of st.
 func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) []Action {
+	p.panicked = map[catalog.Ref]bool{}
+	for {
+		// After a panic, start again from the catalog, without the records that have failed.
+		changes.All = changes.All || p.tainted
+		p.tainted = false
+		p.plan(st, changes, now, seen)
+		if !p.tainted {
+			return p.actions
+		}
+	}
+}
+
+func (p *Planner) plan(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) {
 	todo := p.queue.next(st, changes, now, seen)
 	p.now, p.seen, p.actions, p.assumed = now, seen, nil, assumptions{}
 	p.st = st.Clone()
@@ -90,7 +111,22 @@ func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time
 		next, _ := p.scrubQueue.PopMin()
 		each(p, todoOf(catalog.Ref{Kind: catalog.KindVolume, ID: next}), catalog.KindVolume, &st.Volumes, p.volume)
 	}
-	return p.actions
+}
+
+// about calls plan to plan one subject, unless the subject is quarantined.
+func (p *Planner) about(subject catalog.Ref, plan func()) {
+	p.subject = subject
+	outcome := quarantine.Skipped
+	if !p.panicked[subject] {
+		outcome = p.guard.Do(p.queue.last, subject, plan)
+	}
+	p.assumed.current = nil
+	switch outcome {
+	case quarantine.Skipped:
+		p.wait()
+	case quarantine.Failed:
+		p.panicked[subject], p.tainted = true, true
+	}
 }
 
 // each calls the "plan" function for every pending record of one kind, in ID order. Machines are
@@ -108,19 +144,9 @@ func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T]
 	}
 	for _, id := range ids {
 		if records.Has(id) {
-			p.subject, p.assumed.current = catalog.Ref{Kind: kind, ID: id}, nil
-			plan(records.Get(id))
+			p.about(catalog.Ref{Kind: kind, ID: id}, func() { plan(records.Get(id)) })
 		}
 	}
-	p.assumed.current = nil
-}
-
-// Plan returns the actions for the whole catalog, without using any state from an earlier call. The
-// "told" argument holds the servers that have already been reported as lost.
-func Plan(st *catalog.State, now time.Time, seen Observation, told map[string]bool) []Action {
-	p := NewPlanner()
-	p.reportedLost = told
-	return p.Plan(st, catalog.Changes{All: true}, now, seen)
 }
 
 func (p *Planner) act(a Action) {

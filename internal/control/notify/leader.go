@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 const (
@@ -93,7 +94,7 @@ func (l Leader) deliver(ctx context.Context, st *catalog.State, n *argonv1.Notif
 	if len(firing)+len(resolved) == 0 || now.Before(d.retryAt) {
 		return
 	}
-	switch err := send(ctx, l.Parts, st, n, firing, resolved); {
+	switch err := panics.Catch(func() error { return send(ctx, l.Parts, st, n, firing, resolved) }); {
 	case err == nil:
 		d.reported(firing, resolved)
 		d.lastSent, d.problem, d.failures, d.unsaved = timestamppb.New(now), "", 0, true

@@ -12,11 +12,10 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephfs"
 )
@@ -77,7 +76,7 @@ func (l Leader) reconcileLoop(ctx context.Context, store string) {
 	for ctx.Err() == nil {
 		changed := l.View.ChangedAmong(catalog.KindApp, catalog.KindMachine)
 		st := l.View.State()
-		var steps errgroup.Group
+		steps := panics.NewGroup()
 		steps.SetLimit(parallelSteps)
 		for g := range st.SharesIn(store) {
 			if next := nextStep(st, g); next != nil {

@@ -98,7 +98,7 @@ func StartOnDevice(device string, now func() layout.Network) (io.Closer, error) 
 	a := deviceServer{f, lan, make(chan struct{})}
 	go func() {
 		defer close(a.ended)
-		serveDevice(f, lan, i, now)
+		keepServing(func() { serveDevice(f, lan, i, now) })
 	}()
 	return a, nil
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/insomniacslk/dhcp/dhcpv4/server4"
 
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -34,9 +35,19 @@ func Start(now func() layout.Network) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
-	go serve(conn, now)
+	go keepServing(func() { serve(conn, now) })
 	return conn, nil
 }
+
+// keepServing calls serve again after each panic, so that a guest's packet can fail only itself.
+func keepServing(serve func()) {
+	for panics.Run(serve) != nil {
+		time.Sleep(panicPause)
+	}
+}
+
+// panicPause keeps a guest from flooding the log with stacks.
+const panicPause = 100 * time.Millisecond
 
 // serve handles requests until the socket is closed.
 func serve(conn net.PacketConn, now func() layout.Network) {

@@ -79,7 +79,7 @@ func Start6(now func() layout.Network) (io.Closer, error) {
 	if err != nil {
 		return nil, errors.Join(err, s.replies.Close())
 	}
-	go s.serve()
+	go keepServing(s.serve)
 	return s, nil
 }
 

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -103,6 +104,10 @@ func (s *service) Close() error {
 
 // ServeDNS implements dns.Handler.
 func (s *service) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
+	_ = panics.Run(func() { s.respond(w, q) }) // The client times out.
+}
+
+func (s *service) respond(w dns.ResponseWriter, q *dns.Msg) {
 	n := s.now()
 	reply := answer(scopeOf(n, s.all(), clientIP(w.RemoteAddr())), q)
 	if reply == nil && hasOwnResolvers(n, w.RemoteAddr()) {

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/quarantine"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
@@ -59,6 +60,10 @@ func Server(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 }
 
 func Machine(st *catalog.State, m *argonv1.Machine) *argonv1.MachineView {
+	if reason := quarantine.Reason(st, catalog.KindMachine, m); reason != "" {
+		m = proto.CloneOf(m)
+		proto.Merge(m, &argonv1.Machine{Status: &argonv1.MachineStatus{Reason: reason}})
+	}
 	v := &argonv1.MachineView{Machine: WithoutSecrets(m), Hints: ops.Actionable(statusReason(st, m))}
 	if m.GetAssignment().GetServerId() != "" {
 		v.ServerName = ops.ServerName(st, m.GetAssignment().GetServerId())
@@ -112,6 +117,9 @@ func pendingHotplug(st *catalog.State, m *argonv1.Machine) []string {
 
 func Volume(st *catalog.State, v *argonv1.Volume) *argonv1.VolumeView {
 	health, advice := VolumeHealth(st, v)
+	if reason := quarantine.Reason(st, catalog.KindVolume, v); reason != "" {
+		advice = record.Hint(reason)
+	}
 	view := &argonv1.VolumeView{
 		Volume: v, Status: st.VolumeStatus.Get(v.GetMeta().GetId()), Health: health, Advice: advice.GetText(), Hints: ops.Actionable(advice),
 		Activity: activity(st, v), Base: baseName(st, v.GetBase()), Clones: ops.NamesOf(lineage.Clones(st, v.GetMeta().GetId(), 0)),

@@ -50,7 +50,8 @@ func Hints(warnings []Warning) (hints []*argonv1.Hint) {
 // Warnings lists the conditions, in all projects, that would keep the cluster from surviving the loss
 // of any one server.
 func Warnings(st *catalog.State) []Warning {
-	w, servers := append(damagedWarnings(st), haWarnings(st)...), ops.SortByName(st.Servers.Values())
+	w := slices.Concat(damagedWarnings(st), faultWarnings(st), haWarnings(st))
+	servers := ops.SortByName(st.Servers.Values())
 	for _, s := range servers {
 		w = append(w, diskWarnings(st, s)...)
 		if why := s.GetDirectoryProblem(); why != "" {

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/quarantine"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
@@ -385,6 +386,10 @@ func checkInstancesStoppable(st *catalog.State, appID, action string) error {
 }
 
 func AppView(st *catalog.State, g *argonv1.App) *argonv1.AppView {
+	if reason := quarantine.Reason(st, catalog.KindApp, g); reason != "" {
+		g = proto.CloneOf(g)
+		g.Problem = reason
+	}
 	id := g.GetSpec().GetTemplate().GetContainer().GetImageId()
 	v := &argonv1.AppView{App: g, Image: cmp.Or(st.Images.Get(id).GetMeta().GetName(), id, "(bus)")}
 	if record.IsShare(g) {

@@ -12,6 +12,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // This file follows the logs of an app's instances, even when they move between servers.
@@ -51,7 +52,7 @@ func followInstances(ctx context.Context, p *ops.Parts, req *argonv1.ReadAppLogR
 			if at := logServerID(m); f.startReading(m, at) {
 				one := instanceLogRequest(f.req, m)
 				reading.Go(func() {
-					if err := f.read(ctx, m, at, one); err != nil {
+					if err := panics.Catch(func() error { return f.read(ctx, m, at, one) }); err != nil {
 						cancel(err)
 					}
 				})

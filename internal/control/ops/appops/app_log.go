@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/host/logfile"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // ReadAppLog streams the output of an app's instances in chronological order. Each log is stored on
@@ -49,7 +50,9 @@ func (s Apps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest, st
 	defer cancel(nil)
 	for _, m := range copies {
 		reading.Go(func() {
-			err := readInstanceLog(ctx, s.Parts, m, logServerID(m), instanceLogRequest(req, m), all.add)
+			err := panics.Catch(func() error {
+				return readInstanceLog(ctx, s.Parts, m, logServerID(m), instanceLogRequest(req, m), all.add)
+			})
 			if missing := logUnavailableError(""); errors.As(err, &missing) {
 				err = all.add(missing.response(m))
 			}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -21,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 const (
@@ -71,9 +71,9 @@ func (s Backups) list(ctx context.Context, st *catalog.State, name string, enoug
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	listings := make([]listing, len(targets))
-	var wg sync.WaitGroup
+	reads := panics.NewGroup()
 	for i, t := range targets {
-		wg.Go(func() {
+		reads.Go(func() error {
 			l := listing{target: t}
 			l.err = withRepository(ctx, s.Parts, t, func(ctx context.Context, r *repo.Repository) (err error) {
 				l.backups, l.unreadable, err = r.List(ctx)
@@ -83,9 +83,12 @@ func (s Backups) list(ctx context.Context, st *catalog.State, name string, enoug
 			if listings[i] = l; enough != nil && enough(l) {
 				cancel()
 			}
+			return nil
 		})
 	}
-	wg.Wait()
+	if err := reads.Wait(); err != nil {
+		return nil, err
+	}
 	return listings, err
 }
 

@@ -4,11 +4,10 @@ import (
 	"context"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -45,7 +44,7 @@ func (s Networks) addCounters(ctx context.Context, st *catalog.State, members []
 	delete(byServer, "")
 	ctx, cancel := context.WithTimeout(ctx, counterTimeout)
 	defer cancel()
-	var calls errgroup.Group
+	calls := panics.NewGroup()
 	calls.SetLimit(counterConcurrency)
 	for id, byTap := range byServer {
 		calls.Go(func() error {

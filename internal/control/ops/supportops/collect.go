@@ -17,6 +17,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/redact"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 const (
@@ -116,7 +117,9 @@ func (c Collector) diagnostics(ctx context.Context, req *argonv1.DiagnoseRequest
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		messages, done := make(chan *argonv1.DiagnoseResponse), make(chan error, 1)
-		go func() { done <- c.Diagnose(ctx, req, channelSender{ctx, messages}) }()
+		go func() {
+			done <- panics.Catch(func() error { return c.Diagnose(ctx, req, channelSender{ctx, messages}) })
+		}()
 		for total := 0; ; {
 			select {
 			case m := <-messages:

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/quarantine"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -36,6 +37,7 @@ const (
 type Leader struct {
 	Store *catalog.Store
 	View  *catalog.View
+	Guard *quarantine.Guard
 	Now   func() time.Time
 	Log   *slog.Logger
 }
@@ -46,7 +48,7 @@ func (l Leader) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		anyChange, wake := l.View.Changed(), l.View.ChangedAmong(catalog.KindTask)
 		start := time.Now()
-		p := planPass(l.View.State(), l.Now())
+		p := planPass(l.Guard, l.View.State(), l.Now())
 		rest := min(progressInterval, minRest+restFactor*time.Since(start))
 		if len(p.progressed) > 0 && time.Since(progressWritten) >= progressInterval {
 			progressWritten = time.Now()
@@ -93,7 +95,7 @@ type pass struct {
 	active bool
 }
 
-func planPass(st *catalog.State, now time.Time) (p pass) {
+func planPass(guard *quarantine.Guard, st *catalog.State, now time.Time) (p pass) {
 	if st == nil || st.ScopeServerID != "" {
 		return p
 	}
@@ -104,7 +106,9 @@ func planPass(st *catalog.State, now time.Time) (p pass) {
 			continue
 		}
 		p.active = true
-		if next := advance(st, t); next.GetState() != running {
+		next := t
+		guard.Do(st, catalog.Ref{Kind: catalog.KindTask, ID: t.GetMeta().GetId()}, func() { next = advance(st, t) })
+		if next.GetState() != running {
 			next.Ended = timestamppb.New(now)
 			p.ended = append(p.ended, next)
 		} else if len(p.progressed) < maxProgressWrites && !proto.Equal(next, t) {

@@ -92,7 +92,7 @@ func TestBusyProjectEvictsItsOwnHistory(t *testing.T) {
 	for i := range int64(maxHistory) {
 		st.Tasks.Put(fmt.Sprint(i), &argonv1.Task{State: succeeded, InProject: true, Ended: &timestamppb.Timestamp{Seconds: i + 1}})
 	}
-	if p := planPass(st, time.Time{}); p.active || len(p.expired) != 1 || p.expired[0] != st.Tasks.Get("0") {
+	if p := planPass(nil, st, time.Time{}); p.active || len(p.expired) != 1 || p.expired[0] != st.Tasks.Get("0") {
 		t.Errorf("pass = %+v", p)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // maxWriters is the number of tasks that one server records at a time for one project. Further
@@ -65,7 +66,7 @@ func (r *Recorder) spawn(t *argonv1.Task, work func(context.Context)) bool {
 	}
 	r.workers.Go(func() {
 		defer r.writers.Release(owner, 1)
-		work(ctx)
+		_ = panics.Run(func() { work(ctx) }) // Recording a task never fails its operation.
 	})
 	return true
 }

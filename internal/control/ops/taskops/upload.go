@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // These constants limit the uploads in progress on one server.
@@ -70,7 +71,8 @@ func (s Tasks) startUpload(ctx context.Context, stream *uploadStream, abort func
 		defer s.Recorder.removeUpload(name)
 		var importing sync.WaitGroup
 		importing.Go(func() {
-			stream.pipe.close(stream.call.Finish(imageops.Images{Parts: s.Parts}.ImportImage(stream.ctx, stream)))
+			err := panics.Catch(func() error { return imageops.Images{Parts: s.Parts}.ImportImage(stream.ctx, stream) })
+			stream.pipe.close(stream.call.Finish(err))
 		})
 		stream.call.record(lifetime)
 		abort()

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 const (
@@ -59,10 +60,10 @@ func (w Watcher) WatchCluster(ctx context.Context, _ *argonv1.WatchClusterReques
 
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	wg.Go(func() { w.followStatus(ctx, status, changed, statuses) })
-	wg.Go(func() { w.followEvents(ctx, events) })
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	wg.Go(func() { cancel(panics.Run(func() { w.followStatus(ctx, status, changed, statuses) })) })
+	wg.Go(func() { cancel(panics.Run(func() { w.followEvents(ctx, events) })) })
 	return w.stream(ctx, to, statuses, events)
 }
 

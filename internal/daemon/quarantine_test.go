@@ -1,0 +1,59 @@
+package daemon
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// One machine makes every leader panic, and another makes every leader hang. Both are quarantined
+// at the cost of one daemon restart, and a third machine still fails over.
+func TestFailoverDespiteBadRecords(t *testing.T) {
+	t.Parallel()
+	c, first := startCluster(t, 0)
+	doomed := c.join(argonv1.Role_ROLE_COMPUTE)
+	create := func(name, on string) {
+		disk := name + "-disk"
+		volume := &argonv1.CreateVolumeRequest{Name: disk, SizeBytes: 1 << 20, Replicas: 1}
+		callUntil(t, first.Volumes.CreateVolume, volume, anyResponse)
+		callUntil(t, first.Machines.CreateMachine, &argonv1.CreateMachineRequest{
+			Name: name, On: on, Spec: &argonv1.MachineSpec{VolumeIds: []string{disk}, MemoryBytes: 64 << 20},
+		}, anyResponse)
+	}
+	await := func(name string, wanted func(*argonv1.GetMachineResponse) bool) {
+		callUntil(t, first.Machines.GetMachine, &argonv1.GetMachineRequest{Name: name}, wanted)
+	}
+	create("good", "s2")
+	await("good", runningOn("s2"))
+
+	c.faults.Store("panics", func() { panic("injected") })
+	c.faults.Store("hangs", func() { <-t.Context().Done() })
+	create("panics", "")
+	create("hangs", "")
+	doomed.stop()
+	await("good", runningOn("s1"))
+
+	warnings := callUntil(t, first.Cluster.Status, &argonv1.StatusRequest{}, anyResponse).GetWarnings()
+	for name, cause := range map[string]string{"panics": "injected", "hangs": "no progress"} {
+		if !slices.ContainsFunc(warnings, func(w string) bool {
+			return strings.HasPrefix(w, "machine "+name+" is quarantined") && strings.Contains(w, cause)
+		}) {
+			t.Fatalf("the warnings %q do not mention machine %s", warnings, name)
+		}
+		await(name, func(r *argonv1.GetMachineResponse) bool {
+			return strings.Contains(r.GetMachine().GetMachine().GetStatus().GetReason(), cause)
+		})
+	}
+	if n := first.exits.Load(); n != 1 {
+		t.Errorf("the leader's daemon was restarted %d times, want 1", n)
+	}
+
+	// A removal ends the quarantine long before the backoff does.
+	c.faults.Clear()
+	callUntil(t, first.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "hangs", Force: true}, anyResponse)
+	callUntil(t, first.Cluster.Status, &argonv1.StatusRequest{}, func(r *argonv1.StatusResponse) bool {
+		return r.GetMachinesTotal() == 2
+	})
+}
