@@ -143,33 +143,31 @@ test: needs-test build $(GUEST) ## Run unit tests, 100 simulation seeds and the 
 	$(E2E) -parallel 3 -timeout 20m -tier quick | $(REPORT)
 
 # Running every package under the race detector takes about 20 minutes on two cores. CI therefore
-# runs it only on replication and fencing, and test-long runs it on all packages.
+# runs it only on replication and fencing, and qualify runs it on all packages.
 RACE_CORE := $(addprefix ./internal/,agent/fence agent/network cluster/lease cluster/multipath host/supervisor \
 	volume/mirror volume/nbd volume/replica)
 
 .PHONY: build-race
 build-race:
-	go build -race $(RACE_CORE)
+	go build -trimpath -race $(RACE_CORE)
 
 .PHONY: test-race-core
 test-race-core: needs-ci ## Run the replication and fencing tests with the race detector
-	go test -race $(UNIT) $(RACE_CORE) | $(REPORT)
-
-.PHONY: test-race
-test-race: needs-ci $(GUEST) ## Run all unit tests with the race detector
-	go test -race $(UNIT) $$(grep -v /mirror/sim$$ <<<"$(PACKAGES)") | $(REPORT)
+	go test -trimpath -race $(UNIT) $(RACE_CORE) | $(REPORT)
 
 .PHONY: test-e2e
-test-e2e: needs-ci $(WEB_MODULES) build $(GUEST) ## Run the end-to-end tests not covered by test or test-long
+test-e2e: needs-ci $(WEB_MODULES) build $(GUEST) ## Run the end-to-end tests not covered by test or qualify
 	$(E2E) -parallel 3 -timeout 50m -tier ci | $(REPORT)
 
-.PHONY: test-long
-test-long: needs-long web-deps build $(GUEST) test-race ## Run race, soak, installer and nested-server tests, and 2,000 simulation seeds
-	$(GO) test -json -timeout 30m ./internal/volume/mirror/sim -run TestSeeds -seeds 2000 | $(REPORT)
-	go test -json -race -count 1 ./test/soak -run '^TestSoak$$' | $(REPORT)
-	$(GO) test -json -count 1 -timeout 30m ./test/install | $(REPORT)
-	$(GO) test -json -count 1 ./internal/backup/target -seaweedfs $(abspath $(SEAWEEDFS)) | $(REPORT)
-	$(E2E) -timeout 360m -tier long | $(REPORT)
+QUALIFY = $(GO) run ./test/qualify -run '$(value RUN)' -since '$(SINCE)'
+
+.PHONY: qualify
+qualify: needs-long web-deps build $(GUEST) ## Run the tests outside CI, oldest result first (MINUTES=N, RUN=REGEXP, SINCE=COMMIT)
+	@$(QUALIFY) -time '$(or $(MINUTES),0)m'
+
+.PHONY: qualify-status
+qualify-status: ## List the tests outside CI that failed, never ran, or last passed before the commit SINCE
+	@$(QUALIFY) -status
 
 .PHONY: test-lag
 test-lag: needs-ci build $(GUEST) ## Run the tests with delayed catalog views on every server to expose races
@@ -185,12 +183,11 @@ sim: ## Simulate the volume replication protocol with SEEDS seeds
 sim-forever: ## Run the simulation with new seeds until it fails
 	while go test -timeout 0 ./internal/volume/mirror/sim -run TestSeeds -seeds $(SEEDS) -first $$(date +%s%N); do :; done
 
-MINUTES ?= 10
 SEED ?= 0
 
 .PHONY: soak
 soak: needs-ci ## Inject faults into five servers under volume I/O for MINUTES (needs root; SEED=N repeats a run)
-	go test -timeout 0 ./test/soak -run TestSoak -v -minutes $(MINUTES) -seed $(SEED)
+	go test -timeout 0 ./test/soak -run TestSoak -v -minutes $(or $(MINUTES),10) -seed $(SEED)
 
 FUZZTIME ?= 30s
 

@@ -3,7 +3,7 @@
 //
 // There is one file per kind of fault, and each test covers one scenario. Long tests that mostly
 // wait are parallel, so they run two at a time after the others. Tests that report timings are not
-// parallel. tiers_test.go assigns each test to `make test`, CI or `make test-long`. Helpers that
+// parallel. Package tiers assigns each test to `make test`, CI or `make qualify`. Helpers that
 // several files need belong in test/harness.
 package e2e_test
 

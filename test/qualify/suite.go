@@ -1,0 +1,73 @@
+package main
+
+import (
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/argon-cluster/argon/test/tiers"
+)
+
+// test is the unit that is run and recorded: one slow test, or one package.
+type test struct {
+	// name has the form GROUP/NAME, without spaces.
+	name string
+	// command is a bash command that succeeds if the test passes.
+	command string
+}
+
+// goTest returns a test that runs go test. It fails if no test runs, or on an unlisted skip.
+func goTest(name, pkg, flags string) test {
+	command := fmt.Sprintf("go test -json -vet=off -count 1 -timeout 90m ./%s %s", pkg, flags)
+	if strings.Contains(flags, "-race") {
+		command = "CGO_ENABLED=1 " + command
+	}
+	return test{name, command + " | go run ./test/report -strict"}
+}
+
+// suite returns every test that CI does not run. It searches the source and compiles nothing, so
+// that the status is quick.
+func suite() ([]test, error) {
+	var tests []test
+	for _, name := range tiers.Long {
+		tests = append(tests, goTest("e2e/"+name, "test/e2e", "-run '^"+name+"$'"))
+	}
+	tests = append(tests,
+		goTest("sim/replication", "internal/volume/mirror/sim", "-run TestSeeds -seeds 2000"),
+		goTest("soak/volumes", "test/soak", "-race -run '^TestSoak$'"),
+		goTest("install/guide", "test/install", ""),
+		goTest("s3/seaweedfs", "internal/backup/target", `-seaweedfs "$PWD/build/seaweedfs/bin/weed"`),
+	)
+	race, err := raceTests()
+	if err != nil {
+		return nil, err
+	}
+	fuzz, err := fuzzTests()
+	return slices.Concat(tests, race, fuzz), err
+}
+
+// raceTests returns a test for each package with unit tests.
+func raceTests() (tests []test, err error) {
+	// The end-to-end tests run the code in other processes, and the simulation has its own entry.
+	files, err := git("grep", "-lE", `^func (Test|Example|Fuzz)`, "--", "*_test.go",
+		":!test/e2e", ":!test/install", ":!internal/volume/mirror/sim")
+	for file := range strings.FieldsSeq(files) {
+		pkg := path.Dir(file)
+		if t := goTest("race/"+pkg, pkg, "-race -skip '^TestSoak$'"); !slices.Contains(tests, t) {
+			tests = append(tests, t)
+		}
+	}
+	return tests, err
+}
+
+// fuzzTests returns a test for each fuzzer.
+func fuzzTests() (tests []test, err error) {
+	matches, err := git("grep", "--no-line-number", "-oE", `^func Fuzz\w*`, "--", "*_test.go")
+	for match := range strings.Lines(matches) {
+		file, name, _ := strings.Cut(strings.TrimSpace(match), ":func ")
+		pkg := path.Dir(file)
+		tests = append(tests, goTest("fuzz/"+pkg+"/"+name, pkg, "-run '^$' -fuzz '^"+name+"$' -fuzztime 30s"))
+	}
+	return tests, err
+}

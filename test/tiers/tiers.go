@@ -1,0 +1,73 @@
+// Package tiers assigns the end-to-end tests to `make test`, CI or `make qualify`. It contains only
+// the lists, which test/e2e and test/qualify share.
+package tiers
+
+// Quick lists the tests that `make test` runs. Together they touch every feature. A test that
+// is in neither Quick nor Long belongs to the ci tier.
+var Quick = []string{
+	"TestApply",               // apply, secrets
+	"TestBackupVolume",        // backups, restores
+	"TestBus",                 // messaging, JetStream
+	"TestCloneFromCheckpoint", // checkpoints, clones
+	"TestConnect",             // volumes over NBD
+	"TestFirewall",            // overlay networks, DNS, firewall, live migration
+	"TestNetworkPartition",    // fencing, failover, resync
+	"TestMachineLifecycle",    // images, machines, console, resize
+	"TestApp",                 // containers, rolling updates, cluster services
+	"TestNonVotingServer",     // joining, roles
+	"TestSnapshots",           // snapshots, export, import
+}
+
+// Long lists the tests that only `make qualify` runs.
+var Long = []string{
+	// Installers and whole operating systems.
+	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
+	// These tests start many containers, the first also under Podman.
+	"TestPodmanParity", "TestRunOptions",
+	// Backups with a Debian guest, many kills, or a large volume.
+	"TestBackupDisaster", "TestBackupFaults", "TestRestoreWithoutSpace",
+	// Container images.
+	"TestRegistry", "TestImageArchive", "TestMachineRunSeedsVolumes",
+	// Ceph's daemons need the whole host.
+	"TestCephVolumes", "TestStore", "TestCephServerLoss", "TestCephBackup",
+	// Shares with Debian guests as clients.
+	"TestFullShare", "TestShareSuites",
+	// Several rolling updates and restarts of an app.
+	"TestUpdateUnderLoad", "TestLiveness", "TestInitJob",
+	// Network options, with keepalived, ufw and firewalld.
+	"TestPortOptions", "TestOverlayMTU", "TestKeepalived", "TestHostFirewalls",
+	// Faults during a live restore.
+	"TestLiveRestoreKeepsWrites", "TestLiveRestoreWithDamage",
+	// Less common cases of backups, each with its own clusters.
+	"TestBackupStaysIncremental", "TestBackupResumesAfterUpdate", "TestRecoverRelatedApps",
+	// Shares in Ceph.
+	"TestCephShare", "TestCephShareFailover", "TestCephShareSuites", "TestCephShareOnDebian",
+	// Several power cycles of a whole cluster.
+	"TestClusterShutdown", "TestInterruptedClusterShutdown", "TestHAPauseFaults", "TestStartOrder", "TestPause",
+	// These tests run inside an emulated machine that acts as the server.
+	"TestDisksOnDebian", "TestShimOnDebian", "TestAppSharesOnDebian", "TestCgroupV2Only", "TestPassthrough",
+	// These tests emulate Xen hosts or other architectures.
+	"TestXenConformance", "TestXenCluster", "TestXenPreCopy", "TestXenMachines", "TestXenGuests", "TestArchitectures", "TestARM64Server",
+	// These tests cover variants of guest hardware, addressing and disk formats. They boot many
+	// emulated guests, which takes too long for CI.
+	"TestHardwareChanges", "TestIPv6Only", "TestMachineTransfer", "TestUEFI",
+	// These tests run Ceph on several servers.
+	"TestStoreFailover", "TestStoreMembership",
+	// This test requires failover within the lease TTL, which a busy machine cannot guarantee.
+	"TestRedundantNetworks",
+	// These slow tests would take CI past its time limit.
+	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
+	"TestBadDisks", "TestBridgeOnHostNIC", "TestCheckpoints", "TestExamples", "TestMigrationFaults", "TestSingleServerShutdown",
+	// These tests wait for several sampling or notification intervals.
+	"TestUsageHistory", "TestNotifications",
+	// This test starts its own cluster with a confined server.
+	"TestProjects",
+	// These tests take the console through several failovers and certificate renewals.
+	"TestConsoleIP", "TestConsoleIPFamilies", "TestConsoleCertificate",
+	// These tests drive a browser for several minutes.
+	"TestWebScenario", "TestWebScale", "TestWebCompose", "TestWebBackups",
+	// This test needs SeaweedFS.
+	"TestBackupRemoteTargets",
+	// Outages that last for minutes in total.
+	"TestOutages", "TestShareFailover",
+}
