@@ -52,6 +52,9 @@ type Options struct {
 	// Project is the project in which calls act. If it is empty, they act in the default project, and
 	// lists of events and tasks cover all projects.
 	Project string
+	// PinNames makes a call fail if an object that a recent call named has been replaced by another with
+	// the same name. It suits a client that performs one task. See [PinHeader].
+	PinNames bool
 	// Interceptors are applied to every call.
 	Interceptors []connect.Interceptor
 }
@@ -142,6 +145,9 @@ func newClient(transport *http.Transport, url string, o Options) *Client {
 		header.Set("Authorization", "Bearer "+o.Credentials.Token)
 	}
 	h := &http.Client{Transport: withHeader{WithCancellation(transport), header}}
+	if o.PinNames {
+		h.Transport = &pinning{next: h.Transport}
+	}
 	return &Client{
 		Cluster:     argonv1connect.NewClusterServiceClient(h, url, with),
 		Servers:     argonv1connect.NewServerServiceClient(h, url, with),

@@ -156,6 +156,8 @@ type kind interface {
 	// find returns the record in st that has the same ID as r. If there is none, it returns a nil
 	// pointer of r's type.
 	find(st *State, r Record) Record
+	// idOfName returns the ID of the record with the given name, or "" if there is none.
+	idOfName(st *State, project, name string) string
 	// inEveryView reports whether a record is sent to every server, including those that hold only
 	// part of the catalog. addGlobal adds all such records to refs.
 	inEveryView(st *State, id string, r Record) bool

@@ -67,6 +67,18 @@ func NamedIn[T any](r *Records[T], project, name string) T {
 	return none
 }
 
+// IDOfName returns the ID of a project's record with the given kind and name, or "" if there is none.
+func (st *State) IDOfName(kind, project, name string) string {
+	if !OwnedByProjects(kind) {
+		return ""
+	}
+	return kindOf(Ref{Kind: kind}).idOfName(st, project, name)
+}
+
+func (t descriptor[T]) idOfName(st *State, project, name string) string {
+	return t.id(NamedIn(t.records(st), project, name))
+}
+
 // NamedFrom yields the records of the selected project in name order, starting at the given name.
 func NamedFrom[T any](r *Records[T], name string) iter.Seq[T] {
 	return func(yield func(T) bool) {

@@ -45,6 +45,7 @@ func serverStream[S, Req, Res any](ctx context.Context, req *connect.Request[Req
 	if err != nil {
 		return err
 	}
+	ctx = pinRequest(ctx, req)
 	return op(s, markForwarded(ctx, req.Header()), req.Msg, callerSender[Res]{stream})
 }
 
@@ -54,6 +55,7 @@ func bidiStream[S, Req, Res any](ctx context.Context, stream *connect.BidiStream
 	if err != nil {
 		return err
 	}
+	ctx = pinHeader(ctx, stream.RequestHeader())
 	return op(s, markForwarded(ctx, stream.RequestHeader()), callerStream[Req, Res]{stream})
 }
 

@@ -21,7 +21,7 @@ func addDetail(err *connect.Error, detail *argonv1.ErrorDetail) {
 // asConnect converts the error of an API call to a Connect error. Every error that a call returns
 // passes through this function. asConnect assigns a reason code to an error that lacks one, and
 // reduces that error's message to one line.
-func (a *API) asConnect(ctx context.Context, procedure string, err error) error {
+func (a *API) asConnect(ctx context.Context, procedure string, err error) *connect.Error {
 	var known *ops.Error
 	if errors.As(err, &known) {
 		return toConnect(known)

@@ -102,10 +102,7 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 
 // refuseCall responds with an error to a request whose body has not been read.
 func (a *API) refuseCall(w http.ResponseWriter, r *http.Request, err error) {
-	var coded *connect.Error
-	if errors.As(a.asConnect(r.Context(), r.URL.Path, err), &coded) {
-		refuse(w, r, coded)
-	}
+	refuse(w, r, a.asConnect(r.Context(), r.URL.Path, err))
 }
 
 // forward proxies a call to a voter on behalf of the caller.

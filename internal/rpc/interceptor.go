@@ -23,6 +23,7 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			err = i.api.authorizeObject(ctx, c.procedure, c.request)
 		}
 		if err == nil {
+			ctx = pinRequest(ctx, req)
 			err = panics.Catch(func() (err error) {
 				res, err = next(ctx, req)
 				return err
@@ -32,8 +33,11 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			c.response = res.Any()
 		}
 		if i.api.audit(ctx, c); err != nil {
-			return nil, i.api.asConnect(ctx, c.procedure, err)
+			failure := i.api.asConnect(ctx, c.procedure, err)
+			writePins(ctx, failure.Meta())
+			return nil, failure
 		}
+		writePins(ctx, res.Header())
 		return res, nil
 	}
 }

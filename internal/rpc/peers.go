@@ -211,10 +211,11 @@ func (r remoteImages) CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBoo
 	return forwardUnary(ctx, r.self, req, r.client.CheckXenBoot)
 }
 
-// setForwarded marks a call as forwarded, and keeps it in the project of the original call.
+// setForwarded marks a call as forwarded, and keeps the project and the pins of the original call.
 func setForwarded(ctx context.Context, header http.Header, self string) {
 	header.Set(forwarded, self)
 	header.Set(client.ProjectHeader, ops.ProjectFrom(ctx))
+	writePins(ctx, header)
 }
 
 func forwardedRequest[Req any](ctx context.Context, self string, m *Req) *connect.Request[Req] {

@@ -162,7 +162,7 @@ type Change struct {
 	// "user alice", or "server s1" for a caller on that server's local socket.
 	By   string                 `protobuf:"bytes,1,opt,name=by,proto3" json:"by,omitempty"`
 	Time *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
-	// The record's revision before the change. A client that read this or an earlier revision has not
+	// The catalog revision before the change. A client that read this or an earlier revision has not
 	// seen the change.
 	FromRevision  int64 `protobuf:"varint,3,opt,name=from_revision,json=fromRevision,proto3" json:"from_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields

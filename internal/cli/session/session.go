@@ -70,8 +70,10 @@ func (s *Session) dial(project string, interceptors ...connect.Interceptor) (*cl
 	if s.Server == "" && os.Getenv("ARGON_TOKEN") != "" {
 		return nil, errors.New("ARGON_TOKEN is set, but the admin socket does not use tokens: add --server, or unset the variable")
 	}
+	options := client.Options{Project: project, PinNames: !s.allProjects, Interceptors: interceptors}
 	if s.Server == "" {
-		return client.Dial(client.Options{Socket: cmp.Or(s.Socket, client.SocketPath(s.Dir)), Project: project, Interceptors: interceptors})
+		options.Socket = cmp.Or(s.Socket, client.SocketPath(s.Dir))
+		return client.Dial(options)
 	}
 	certs, err := s.CredentialsDir()
 	if err != nil {
@@ -84,7 +86,8 @@ func (s *Session) dial(project string, interceptors ...connect.Interceptor) (*cl
 	if err != nil {
 		return nil, err
 	}
-	return client.Dial(client.Options{Address: s.Server, Credentials: credentials, Project: project, Interceptors: interceptors})
+	options.Address, options.Credentials = s.Server, credentials
+	return client.Dial(options)
 }
 
 // WithClient adapts a function that needs a client to a cobra RunE function.

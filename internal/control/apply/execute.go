@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
@@ -35,6 +36,15 @@ func writeVolume(ctx context.Context, c Service, s Step, report *argonv1.ApplyRe
 		}
 		res, err := mutate(ctx, c, c.Volumes.CreateVolume, as)
 		report.Warnings = append(report.Warnings, res.GetWarnings()...)
+		return err
+	}
+	// The calls below cannot carry the approved revision, because each of them changes it.
+	now, err := query(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: s.Name})
+	if err != nil {
+		return err
+	}
+	approved := &argonv1.SetVolumeRequest{Revision: s.revision}
+	if err := ops.CheckRevision(s.Kind, now.GetVolume().GetVolume().GetMeta(), approved); err != nil {
 		return err
 	}
 	// Resize first, because a change of the store starts a move, during which a resize is refused.

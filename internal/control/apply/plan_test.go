@@ -108,3 +108,14 @@ func TestStoredRegistryPasswordKeepsItsTLSSettings(t *testing.T) {
 		}
 	}
 }
+
+func TestAliasHidesNoNameOrID(t *testing.T) {
+	p := newState()
+	p.refer("image", &argonv1.Meta{Id: "A", Name: "debian"}, "debian")
+	p.refer("image", &argonv1.Meta{Id: "B", Name: "other"}, "other", "debian", "A")
+	for _, key := range []string{"debian", "A"} {
+		if got := p.nameOf(Reference{Kind: "image", Name: key}); got != "debian" {
+			t.Errorf("%s refers to %s, want debian", key, got)
+		}
+	}
+}

@@ -269,13 +269,25 @@ func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream op
 				return err
 			}
 			report := &argonv1.ApplyResponse{Resource: s.ref(), Finished: true}
-			failed := kindNamed(s.Kind).write(ctx, c, s, report)
+			failed := kindNamed(s.Kind).write(now.pin(ctx, s), c, s, report)
 			if err := cmp.Or(failed, stream.Send(report)); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+// pin keeps a step on the resources for which it was planned: its own, and a machine's volumes.
+func (p *State) pin(ctx context.Context, s Step) context.Context {
+	for _, resize := range s.resizes {
+		ctx = ops.Pin(ctx, catalog.KindVolume, p.meta[resource(catalog.KindVolume, resize.GetName())])
+	}
+	machine, _ := s.desired.(*argonv1.CreateMachineRequest)
+	for _, v := range machine.GetVolumes() {
+		ctx = ops.Pin(ctx, catalog.KindVolume, p.meta[resource(catalog.KindVolume, v.GetName())])
+	}
+	return ops.Pin(ctx, s.Kind, p.meta[s.Resource])
 }
 
 // approvedSteps recomputes the steps that the client has approved, from their documents. It copies

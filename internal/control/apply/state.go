@@ -38,6 +38,8 @@ type State struct {
 	shareVolumes map[string]bool
 	// volumes holds the volumes' records by name.
 	volumes map[string]*argonv1.Volume
+	// exact holds the keys of names that are not aliases.
+	exact map[ops.Resource]bool
 	// running holds the workloads that cannot be removed without force.
 	running map[ops.Resource]bool
 	// secretVersions holds the latest version of each secret, by name.
@@ -51,6 +53,7 @@ func newState() *State {
 		resources:      map[ops.Resource]proto.Message{},
 		meta:           map[ops.Resource]*argonv1.Meta{},
 		names:          map[ops.Resource]string{},
+		exact:          map[ops.Resource]bool{},
 		auxiliary:      map[string]bool{},
 		shareVolumes:   map[string]bool{},
 		volumes:        map[string]*argonv1.Volume{},
@@ -66,10 +69,14 @@ func (p *State) add(kind string, meta *argonv1.Meta, as proto.Message) {
 	p.refer(kind, meta, meta.GetName())
 }
 
-// refer records that documents may refer to a resource by its ID or by any of the given aliases.
+// refer records that documents may refer to a resource by its ID or by any of the given aliases. An alias,
+// such as an image's source, never hides the name or the ID of another resource.
 func (p *State) refer(kind string, meta *argonv1.Meta, words ...string) {
 	for _, word := range append(words, meta.GetId()) {
-		p.names[resource(kind, word)] = meta.GetName()
+		key, exact := resource(kind, word), word == meta.GetName() || word == meta.GetId()
+		if exact || !p.exact[key] {
+			p.names[key], p.exact[key] = meta.GetName(), exact
+		}
 	}
 }
 

@@ -21,17 +21,21 @@ const (
 )
 
 // CurrentState returns a catalog state that is at least as recent as the start of the call. It
-// resolves names in the operation's project.
+// resolves names in the operation's project, and fails if a pinned object was replaced (see Pin).
 func (p *Parts) CurrentState(ctx context.Context) (*catalog.State, error) {
 	bounded, cancel := context.WithTimeout(ctx, CatalogTimeout)
 	defer cancel()
 	if err := p.View.Sync(bounded); err != nil {
 		return nil, QuorumError(ctx, err)
 	}
-	return p.CachedState(ctx), nil
+	st := p.CachedState(ctx)
+	if err := checkPins(ctx, st); err != nil {
+		return nil, err
+	}
+	return st, nil
 }
 
-// CachedState is like CurrentState, but does not wait for the latest changes.
+// CachedState is like CurrentState, but does not wait for the latest changes or check pins.
 func (p *Parts) CachedState(ctx context.Context) *catalog.State {
 	return p.View.State().In(ProjectFrom(ctx))
 }
@@ -116,9 +120,10 @@ func (p *Parts) UpdateAndRead(ctx context.Context, plan func(st *catalog.State, 
 }
 
 // Await waits until the "done" function returns true for a catalog state. The first state that it
-// checks includes the changes that the current API call has already made.
+// checks includes the changes that the current API call has already made. The function must find its
+// records by ID. Await ignores pins, because a name may be reused as soon as its object is removed.
 func (p *Parts) Await(ctx context.Context, done func(*catalog.State) bool) (*catalog.State, error) {
-	st, err := p.CurrentState(ctx)
+	st, err := p.CurrentState(withoutPins(ctx))
 	if err != nil {
 		return nil, err
 	}

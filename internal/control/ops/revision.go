@@ -50,6 +50,8 @@ func CheckRevision(kind string, meta *argonv1.Meta, req RecordRequest) error {
 // SetChangedBy records the caller as the author of the record's last change.
 func (p *Parts) SetChangedBy(ctx context.Context, st *catalog.State, meta *argonv1.Meta) {
 	meta.LastChange = &argonv1.Change{
-		By: CallerName(st, p.EntryServer(ctx), CallerFrom(ctx)), Time: timestamppb.New(p.Now()), FromRevision: meta.GetRevision(),
+		By: CallerName(st, p.EntryServer(ctx), CallerFrom(ctx)), Time: timestamppb.New(p.Now()),
+		// After a rename, a client may hold the revision of the object that had the name before.
+		FromRevision: max(meta.GetRevision(), st.Revision),
 	}
 }

@@ -33,6 +33,9 @@ func Watch[V proto.Message](ctx context.Context, p *Parts, show func(*catalog.St
 		if newer := p.CachedState(ctx); newer.Revision > st.Revision {
 			st = newer
 		}
+		if err := checkPins(ctx, st); err != nil {
+			return err
+		}
 		v, err := show(st)
 		if err != nil {
 			return err

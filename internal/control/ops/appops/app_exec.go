@@ -10,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
@@ -51,7 +52,7 @@ func (s Apps) ExecInApp(ctx context.Context, stream execStream) error {
 			return err
 		}
 		start.Instance = m.GetInstanceOf().GetNumber()
-		return ops.ProxyStream(ctx, stream, first, there.ExecInApp)
+		return ops.ProxyStream(ops.Pin(ctx, catalog.KindMachine, m.GetMeta()), stream, first, there.ExecInApp)
 	}
 	return execHere(ctx, s.Parts, m, stream, start)
 }

@@ -70,6 +70,7 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 			return err
 		}
 		if at != "" {
+			ctx = ops.Pin(ctx, catalog.KindImage, catalog.Named(&st.Images, name).GetMeta())
 			return forwardImport(ctx, s.Parts, stream, header, at)
 		}
 		defer file.Close()

@@ -10,30 +10,33 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// EnsureURL returns the name of the image that was imported from url. If there is no such image,
+// EnsureURL returns the metadata of the image that was imported from url. If there is no such image,
 // EnsureURL imports it, and reports the import's progress to the "progress" function.
-func (s Images) EnsureURL(ctx context.Context, url string, progress func(*argonv1.ImportImageResponse) error) (name string, imported bool, err error) {
+func (s Images) EnsureURL(
+	ctx context.Context, url string, progress func(*argonv1.ImportImageResponse) error,
+) (meta *argonv1.Meta, imported bool, err error) {
 	st, err := s.Parts.CurrentState(ctx)
 	if err != nil {
-		return "", false, err
+		return nil, false, err
 	}
 	name, source := fetch.ImageName(url), fetch.Redact(url)
 	for i := range st.Images.InProject() {
 		if fetch.Redact(i.GetSource()) == source && strings.Contains(url, "://") {
-			return i.GetMeta().GetName(), false, nil
+			return i.GetMeta(), false, nil
 		}
 		if i.GetMeta().GetName() == name {
-			return "", false, ops.Errorf(ops.ReasonExists, "%s already exists and was imported from %s, a different source: import the URL under another name", ops.Resource{Kind: "image", Name: name}, fetch.Redact(i.GetSource()))
+			return nil, false, ops.Errorf(ops.ReasonExists, "%s already exists and was imported from %s, a different source: import the URL under another name", ops.Resource{Kind: "image", Name: name}, fetch.Redact(i.GetSource()))
 		}
 	}
 	if err := fetch.CheckURL(url, ""); err != nil {
-		return "", false, ops.NewError(&argonv1.ErrorDetail{Reason: ops.ReasonInvalid, Kind: "image", Name: name}, err)
+		return nil, false, ops.NewError(&argonv1.ErrorDetail{Reason: ops.ReasonInvalid, Kind: "image", Name: name}, err)
 	}
 	header := &argonv1.ImportImageRequest_Header{Name: name, Url: url, Source: source}
-	if err := s.ImportImage(ctx, &headerOnlyStream{header, progress}); err != nil {
-		return "", false, err
-	}
-	return name, true, nil
+	err = s.ImportImage(ctx, &headerOnlyStream{header, func(res *argonv1.ImportImageResponse) error {
+		meta = res.GetImage().GetMeta()
+		return progress(res)
+	}})
+	return meta, err == nil, err
 }
 
 // headerOnlyStream is an import stream that has a header and no data.

@@ -32,6 +32,7 @@ func (s Machines) Console(ctx context.Context, stream consoleStream) error {
 		return err
 	}
 	if !here {
+		ctx = ops.Pin(ctx, catalog.KindMachine, m.GetMeta())
 		return forwardConsole(ctx, s.Parts, stream, first, m.GetAssignment().GetServerId())
 	}
 	console, err := s.Parts.Consoles.Open(ctx, m.GetMeta().GetId())

@@ -6,6 +6,7 @@ import (
 	"io"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
@@ -50,7 +51,7 @@ func OpenDisplay(ctx context.Context, p *ops.Parts, name string) (io.ReadWriteCl
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	there := machines.Display(ctx)
+	there := machines.Display(ops.Pin(ctx, catalog.KindMachine, m.GetMeta()))
 	if err := there.Send(&argonv1.DisplayRequest{Name: name}); err != nil && !errors.Is(err, io.EOF) {
 		cancel()
 		return nil, err

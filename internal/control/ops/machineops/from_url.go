@@ -4,6 +4,7 @@ import (
 	"context"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 )
@@ -17,7 +18,7 @@ func (s Machines) CreateMachineFromUrl(ctx context.Context, req *argonv1.CreateM
 	if m.GetImage() != "" {
 		return ops.Invalidf("machine %s: image and url are mutually exclusive", m.GetName())
 	}
-	name, imported, err := imageops.Images{Parts: s.Parts}.EnsureURL(ctx, req.GetUrl(), func(p *argonv1.ImportImageResponse) error {
+	meta, imported, err := imageops.Images{Parts: s.Parts}.EnsureURL(ctx, req.GetUrl(), func(p *argonv1.ImportImageResponse) error {
 		if p.GetImage() != nil {
 			return nil // reported below
 		}
@@ -26,11 +27,11 @@ func (s Machines) CreateMachineFromUrl(ctx context.Context, req *argonv1.CreateM
 	if err != nil {
 		return err
 	}
-	if err := stream.Send(&argonv1.CreateMachineFromUrlResponse{Image: name, Imported: imported}); err != nil {
+	m.Image = meta.GetName()
+	if err := stream.Send(&argonv1.CreateMachineFromUrlResponse{Image: m.GetImage(), Imported: imported}); err != nil {
 		return err
 	}
-	m.Image = name
-	res, err := s.CreateMachine(ctx, m)
+	res, err := s.CreateMachine(ops.Pin(ctx, catalog.KindImage, meta), m)
 	if err != nil {
 		return err
 	}

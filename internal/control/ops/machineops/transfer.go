@@ -197,9 +197,9 @@ func createImportedMachine(ctx context.Context, p *ops.Parts, s Machines, req *a
 	if m := req.GetSpec().GetModel(); proto.Equal(m, given[0].Model) {
 		warnings = append(warnings, ops.PlainHints(given[0].Notes)...)
 	}
-	names, err := createVolumes(ctx, p, req, given)
+	volumes, err := createVolumes(ctx, p, req, given)
 	if err == nil {
-		err = withAllAttached(ctx, p, names, nil, func(ctx context.Context, uris []string) error {
+		err = withAllAttached(ctx, p, volumes, nil, func(ctx context.Context, uris []string) error {
 			if err := fillVolumes(ctx, uris, given, report); err != nil {
 				return err
 			}
@@ -211,35 +211,41 @@ func createImportedMachine(ctx context.Context, p *ops.Parts, s Machines, req *a
 		})
 	}
 	if err == nil {
-		req.Spec.VolumeIds, req.Replicas = names, 0
+		for _, v := range volumes {
+			ctx = ops.Pin(ctx, catalog.KindVolume, v.GetMeta())
+		}
+		req.Spec.VolumeIds, req.Replicas = ops.NamesOf(volumes), 0
 		var res *argonv1.CreateMachineResponse
 		if res, err = s.createMachine(ctx, req, true); err == nil {
 			return res.GetMachine(), append(warnings, ops.PlainHints(res.GetWarnings())...), nil
 		}
 	}
-	return nil, nil, errors.Join(err, dropVolumes(context.WithoutCancel(ctx), p, names))
+	return nil, nil, errors.Join(err, dropVolumes(ctx, p, volumes))
 }
 
 // createVolumes creates one volume for each disk, named after the machine.
-func createVolumes(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest, given []*image.Received) ([]string, error) {
+func createVolumes(
+	ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRequest, given []*image.Received,
+) ([]*argonv1.Volume, error) {
 	run, err := volumeops.CurrentDaemonRun(ctx, p)
 	if err != nil {
 		return nil, err
 	}
-	var names []string
+	var volumes []*argonv1.Volume
 	err = p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		names = nil
+		volumes = nil
 		for _, g := range given {
 			for _, size := range g.Disks() {
 				name := req.GetName()
-				if n := len(names); n > 0 {
+				if n := len(volumes); n > 0 {
 					name = fmt.Sprintf("%.60s-%d", name, n+1)
 				}
 				want := volumeops.CreateOptions{Name: name, Size: volumeops.RoundUpMiB(uint64(size)), Replicas: req.GetReplicas(), Storage: req.GetStorage(), Untrusted: true, TemporaryFor: run}
-				if _, err := volumeops.PlanCreate(p, st, txn, want); err != nil {
+				v, err := volumeops.PlanCreate(p, st, txn, want)
+				if err != nil {
 					return err
 				}
-				names = append(names, name)
+				volumes = append(volumes, v)
 			}
 		}
 		return nil
@@ -250,14 +256,14 @@ func createVolumes(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachine
 	bounded, cancel := context.WithTimeout(ctx, volumeops.CreateTimeout)
 	defer cancel()
 	_, err = p.Await(bounded, func(st *catalog.State) bool {
-		for _, name := range names {
-			if v, ok := ops.ByName(&st.Volumes, name); ok && !volumeops.ReplicasSettled(st, v) {
+		for _, created := range volumes {
+			if v := st.Volumes.Get(created.GetMeta().GetId()); v != nil && !volumeops.ReplicasSettled(st, v) {
 				return false
 			}
 		}
 		return true
 	})
-	return names, err
+	return volumes, err
 }
 
 func fillVolumes(ctx context.Context, uris []string, given []*image.Received, report func(image.Progress)) error {
@@ -280,15 +286,10 @@ func copying(report func(image.Progress)) func(image.Progress) {
 
 // withAttached attaches a volume on this server and runs the callback. The callback's context is
 // canceled if the attachment ends.
-func withAttached(ctx context.Context, p *ops.Parts, volume string, do func(ctx context.Context, uri string) error) error {
-	st, err := p.CurrentState(ctx)
-	if err != nil {
-		return err
-	}
-	v, ok := ops.ByName(&st.Volumes, volume)
-	if !ok {
-		return ops.NotFound("volume", volume)
-	}
+func withAttached(
+	ctx context.Context, p *ops.Parts, v *argonv1.Volume, do func(ctx context.Context, uri string) error,
+) error {
+	volume := v.GetMeta().GetName()
 	c, err := p.Volumes.Connect(ctx, v.GetMeta().GetId())
 	if err != nil {
 		return ops.Errorf(ops.ReasonInUse, "connect %s to this server: %w", ops.Resource{Kind: "volume", Name: volume}, err)
@@ -316,15 +317,13 @@ func withAttached(ctx context.Context, p *ops.Parts, volume string, do func(ctx 
 }
 
 // dropVolumes removes the volumes that a failed import created.
-func dropVolumes(ctx context.Context, p *ops.Parts, names []string) error {
-	if len(names) == 0 {
+func dropVolumes(ctx context.Context, p *ops.Parts, volumes []*argonv1.Volume) error {
+	if len(volumes) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	return p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		for _, name := range names {
-			if v, ok := ops.ByName(&st.Volumes, name); ok && volumeops.MachineUsing(st, v) == nil {
+	return p.CleanUp(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		for _, created := range volumes {
+			if v := st.Volumes.Get(created.GetMeta().GetId()); v != nil && volumeops.MachineUsing(st, v) == nil {
 				volumeops.PlanRemove(p, st, txn, v)
 			}
 		}
@@ -354,12 +353,12 @@ func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineR
 	} else if n > 0 {
 		ids = ids[n-1 : n]
 	}
-	var volumes []string
+	var volumes []*argonv1.Volume
 	for _, id := range ids {
 		if st.Volumes.Get(id) == nil {
 			return ops.Errorf(ops.ReasonUnsuitable, "%s: volume %s no longer exists", ops.Resource{Kind: "machine", Name: name}, id)
 		}
-		volumes = append(volumes, st.Volumes.Get(id).GetMeta().GetName())
+		volumes = append(volumes, st.Volumes.Get(id))
 	}
 	macs := []string{""}
 	if n := m.GetSpec().GetNetworks(); len(n) > 0 {
@@ -389,7 +388,10 @@ func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineR
 }
 
 // withAllAttached is like withAttached, for several volumes.
-func withAllAttached(ctx context.Context, p *ops.Parts, volumes, before []string, do func(ctx context.Context, uris []string) error) error {
+func withAllAttached(
+	ctx context.Context, p *ops.Parts, volumes []*argonv1.Volume, before []string,
+	do func(ctx context.Context, uris []string) error,
+) error {
 	if len(volumes) == 0 {
 		return do(ctx, before)
 	}

@@ -108,9 +108,14 @@ func (s Shares) changeSubvolume(ctx context.Context, name string, edit func(*cat
 
 // awaitSubvolume waits until a share's subvolume satisfies done, or the leader reports a failure.
 func (s Shares) awaitSubvolume(ctx context.Context, name string, done func(*argonv1.Subvolume) bool) error {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	id := shares.Named(st, name).GetMeta().GetId()
 	var v *argonv1.Subvolume
-	_, err := s.Parts.Await(ctx, func(st *catalog.State) bool {
-		v = shares.Named(st, name).GetSubvolume()
+	_, err = s.Parts.Await(ctx, func(st *catalog.State) bool {
+		v = st.Apps.Get(id).GetSubvolume()
 		return v == nil || done(v) || v.GetProblem() != ""
 	})
 	switch {

@@ -94,16 +94,7 @@ func (o operation) requestedSubject(request any) (kind, name string) {
 
 // subjectID returns the ID of an attached task's subject, or "" if the subject does not exist.
 func subjectID(st *catalog.State, t *argonv1.Task) string {
-	project, name := t.GetMeta().GetProject(), t.GetSubjectName()
-	switch t.GetKind() {
-	case catalog.KindMachine:
-		return catalog.NamedIn(&st.Machines, project, name).GetMeta().GetId()
-	case catalog.KindVolume:
-		return catalog.NamedIn(&st.Volumes, project, name).GetMeta().GetId()
-	case catalog.KindImage:
-		return catalog.NamedIn(&st.Images, project, name).GetMeta().GetId()
-	}
-	return ""
+	return st.IDOfName(t.GetKind(), t.GetMeta().GetProject(), t.GetSubjectName())
 }
 
 type (

@@ -30,7 +30,8 @@ func (s Volumes) CloneVolume(ctx context.Context, req *argonv1.CloneVolumeReques
 		}
 		defer remove()
 	}
-	err = s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+	var clone *argonv1.Volume
+	err = s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		source, ok := ops.ByName(&st.Volumes, req.GetName())
 		if !ok {
 			return ops.NotFound("volume", req.GetName())
@@ -38,7 +39,7 @@ func (s Volumes) CloneVolume(ctx context.Context, req *argonv1.CloneVolumeReques
 		if req.GetLinked() && req.GetSnapshot() == "" {
 			st = WithSnapshotKept(st, source, snapshot)
 		}
-		_, err := PlanCreate(s.Parts, st, txn, CreateOptions{
+		clone, err = PlanCreate(s.Parts, st, txn, CreateOptions{
 			Name: req.GetClone(), Replicas: source.GetDesiredReplicas(), Parent: req.GetName(), Snapshot: snapshot, Flatten: !req.GetLinked(),
 		})
 		return err
@@ -46,7 +47,7 @@ func (s Volumes) CloneVolume(ctx context.Context, req *argonv1.CloneVolumeReques
 	if err != nil {
 		return nil, err
 	}
-	created, err := s.awaitCreated(ctx, req.GetClone())
+	created, err := s.awaitCreated(ctx, clone.GetMeta())
 	if err != nil {
 		return nil, err
 	}

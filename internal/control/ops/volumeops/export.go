@@ -38,7 +38,11 @@ type exportStream = ops.Sender[argonv1.ExportVolumeResponse]
 // ExportVolume streams a snapshot from a server that has it. If the request names no snapshot, a
 // temporary one is taken.
 func (s Volumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequest, to exportStream) error {
-	if st := s.Parts.CachedState(ctx); tenancy.HoldsMessages(st, catalog.Named(&st.Volumes, req.GetVolume())) && !ops.IsClusterAdmin(ctx, st) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	if tenancy.HoldsMessages(st, catalog.Named(&st.Volumes, req.GetVolume())) && !ops.IsClusterAdmin(ctx, st) {
 		return ops.Errorf(ops.ReasonNotAllowed, "only a cluster admin may export the volume of a message bus")
 	}
 	if !slices.Contains([]string{formatRaw, formatQCOW2, formatStream}, req.GetFormat()) {

@@ -132,7 +132,7 @@ func (i *importer) createAndFill(ctx context.Context, size uint64, write func(co
 	err = i.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		v, err = PlanCreate(i.Parts, st, txn, CreateOptions{
 			Name: i.header.GetName(), Size: size, Replicas: i.header.GetReplicas(), labels: map[string]string{labelImporting: i.ServerID},
-			Storage: i.header.GetStorage(), TemporaryFor: run,
+			Storage: i.header.GetStorage(), Untrusted: true, TemporaryFor: run,
 		})
 		return err
 	})
@@ -194,9 +194,7 @@ func (i *importer) withConnection(ctx context.Context, id string, write func(con
 
 // removePartial removes a volume whose import failed.
 func (i *importer) removePartial(ctx context.Context, id string) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*ops.CatalogTimeout)
-	defer cancel()
-	err := i.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+	err := i.CleanUp(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		if v := st.Volumes.Get(id); v != nil && !v.GetRemoving() {
 			return PlanRemove(i.Parts, st, txn, v)
 		}
@@ -238,7 +236,7 @@ func (i *importer) importStream(ctx context.Context, data io.Reader) (*argonv1.V
 	if err != nil {
 		return nil, err
 	}
-	return v, i.createBaseSnapshot(ctx, h)
+	return v, i.createBaseSnapshot(ops.Pin(ctx, catalog.KindVolume, v.GetMeta()), h)
 }
 
 // createBaseSnapshot snapshots the imported data as the base for a later incremental stream.
@@ -278,6 +276,7 @@ func (i *importer) applyIncremental(ctx context.Context, h stream.Header, apply 
 	if !ok {
 		return nil, ops.Errorf(ops.ReasonUnsuitable, "incremental stream is based on %s: import that snapshot first", ops.Resource{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
 	}
+	ctx = ops.Pin(ctx, catalog.KindVolume, v.GetMeta())
 	if !driver.Satisfies(v, i.header.GetStorage()) {
 		return nil, ops.Invalidf("an incremental stream cannot change the store or the placement of an existing volume")
 	}
@@ -381,9 +380,7 @@ func (i *importer) checkUnmodified(ctx context.Context, base *argonv1.Snapshot) 
 
 // rollBack undoes a partially applied stream.
 func (i *importer) rollBack(ctx context.Context, id string, base *argonv1.Snapshot) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*ops.CatalogTimeout)
-	defer cancel()
-	err := i.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+	err := i.CleanUp(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		if v := proto.CloneOf(st.Volumes.Get(id)); v != nil {
 			v.RollbackTo = base.GetId()
 			txn.Put(v)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
@@ -148,7 +149,7 @@ func (fr *Freezer) freezeRemote(ctx context.Context, p *ops.Parts, m *argonv1.Ma
 		return freeze{}, err
 	}
 	asked := time.Now()
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(ops.Pin(ctx, catalog.KindMachine, m.GetMeta()))
 	stream, err := machines.QuiesceMachine(ctx, &argonv1.QuiesceMachineRequest{Name: m.GetMeta().GetName()})
 	if err != nil {
 		cancel()

@@ -56,9 +56,7 @@ func removeTemporarySnapshots(ctx context.Context, p *ops.Parts, ids map[string]
 	if len(ids) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*ops.CatalogTimeout)
-	defer cancel()
-	return p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+	return p.CleanUp(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		d := Drafts{}
 		for volumeID, id := range ids {
 			v := st.Volumes.Get(volumeID)

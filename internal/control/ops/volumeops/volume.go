@@ -40,8 +40,9 @@ func (s Volumes) CreateVolume(ctx context.Context, req *argonv1.CreateVolumeRequ
 	if err := cmp.Or(ops.CheckName("volume", req.GetName()), ops.SetLabels("volume", meta, req.GetLabels(), nil)); err != nil {
 		return nil, err
 	}
-	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		_, err := PlanCreate(s.Parts, st, txn, CreateOptions{
+	var v *argonv1.Volume
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		v, err = PlanCreate(s.Parts, st, txn, CreateOptions{
 			Name: req.GetName(), Size: req.GetSizeBytes(), Replicas: req.GetReplicas(),
 			Image: req.GetImage(), Parent: req.GetSnapshotVolume(), Snapshot: req.GetSnapshot(), trust: req.GetTrust(),
 			Store: req.GetStore(), server: req.GetOn(), labels: meta.GetLabels(), Storage: req.GetStorage(),
@@ -52,22 +53,23 @@ func (s Volumes) CreateVolume(ctx context.Context, req *argonv1.CreateVolumeRequ
 	if err != nil {
 		return nil, err
 	}
-	return s.awaitCreated(ctx, req.GetName())
+	return s.awaitCreated(ctx, v.GetMeta())
 }
 
 // awaitCreated waits up to CreateTimeout for the replicas of a new volume, and returns the volume.
-func (s Volumes) awaitCreated(ctx context.Context, name string) (*argonv1.CreateVolumeResponse, error) {
+func (s Volumes) awaitCreated(ctx context.Context, meta *argonv1.Meta) (*argonv1.CreateVolumeResponse, error) {
+	id, name := meta.GetId(), meta.GetName()
 	bounded, cancel := context.WithTimeout(ctx, CreateTimeout)
 	defer cancel()
 	st, err := s.Parts.Await(bounded, func(st *catalog.State) bool {
-		v, ok := ops.ByName(&st.Volumes, name)
-		return !ok || ReplicasSettled(st, v)
+		v := st.Volumes.Get(id)
+		return v == nil || ReplicasSettled(st, v)
 	})
 	if err != nil && (st == nil || ctx.Err() != nil) {
 		return nil, err
 	}
-	v, ok := ops.ByName(&st.Volumes, name)
-	if !ok {
+	v := st.Volumes.Get(id)
+	if v == nil {
 		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s was removed while it was being created", ops.Resource{Kind: "volume", Name: name})
 	}
 	return &argonv1.CreateVolumeResponse{Volume: apiview.Volume(st, v), Warnings: MissingReplicaWarnings(st, v)}, nil

@@ -1,0 +1,77 @@
+package ops
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// This file keeps an operation of several steps on the objects with which it began. Between two steps,
+// another caller can remove or rename an object and give its name to a different one
+// (docs/decisions/0112).
+
+// pin binds the name of a project's object to an ID.
+type pin struct {
+	Resource
+	project string
+	// id is nil until the name has been resolved.
+	id atomic.Pointer[string]
+}
+
+type pinsKey struct{}
+
+func pinsFrom(ctx context.Context) []*pin {
+	pins, _ := ctx.Value(pinsKey{}).([]*pin)
+	return pins
+}
+
+func withoutPins(ctx context.Context) context.Context { return context.WithValue(ctx, pinsKey{}, nil) }
+
+// Pin returns a context in which reading or updating the catalog fails with a conflict once the name in
+// meta belongs to another object. If meta has no ID, the first object that is seen with the name is pinned.
+// Only the objects of the operation's project can be pinned. Forwarded calls carry their pins.
+func Pin(ctx context.Context, kind string, meta *argonv1.Meta) context.Context {
+	p := &pin{Resource: Resource{kind, meta.GetName()}, project: ProjectFrom(ctx)}
+	if id := meta.GetId(); id != "" {
+		p.id.Store(&id)
+	}
+	return context.WithValue(ctx, pinsKey{}, append(slices.Clip(pinsFrom(ctx)), p))
+}
+
+// PinnedIDs returns the IDs of the pinned names that have been resolved.
+func PinnedIDs(ctx context.Context) map[Resource]string {
+	ids := map[Resource]string{}
+	for _, p := range pinsFrom(ctx) {
+		if id := p.id.Load(); id != nil {
+			ids[p.Resource] = *id
+		}
+	}
+	return ids
+}
+
+// checkPins resolves the pinned names, and returns an error if one of them has passed to another object.
+func checkPins(ctx context.Context, st *catalog.State) error {
+	for _, p := range pinsFrom(ctx) {
+		id := st.IDOfName(p.Kind, p.project, p.Name)
+		if id == "" {
+			continue
+		}
+		p.id.CompareAndSwap(nil, &id)
+		if *p.id.Load() != id {
+			return Errorf(ReasonConflict, "%s was replaced by another %s during the operation", p.Resource, p.Kind)
+		}
+	}
+	return nil
+}
+
+// CleanUp is like Update, for a transaction that undoes the earlier steps of an operation. It runs even
+// if ctx is done or a pinned object was replaced, so plan must find its records by ID.
+func (p *Parts) CleanUp(ctx context.Context, plan func(*catalog.State, *catalog.Txn) error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+	defer cancel()
+	return p.Update(withoutPins(ctx), plan)
+}

@@ -1,0 +1,131 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// replaceVolume renames a volume to "old", and gives its name to the volume "spare".
+func (w *tenants) replaceVolume(name string) {
+	w.root.ok("SetVolume", `{"name": %q, "newName": "old"}`, name)
+	w.root.ok("SetVolume", `{"name": "spare", "newName": %q}`, name)
+}
+
+func (w *tenants) addVolume(name string) reply {
+	return w.root.ok("CreateVolume", `{"name": %q, "sizeBytes": 1048576}`, name)
+}
+
+// gatedVolumes reports each volume that is connected, and waits for the result to return.
+type gatedVolumes struct {
+	fakeVolumes
+	connecting chan string
+	result     chan error
+}
+
+func (g *gatedVolumes) Connect(_ context.Context, id string) (ops.Connection, error) {
+	g.connecting <- id
+	return fakeConnection{}, <-g.result
+}
+
+func TestImportLeavesANamesakeAlone(t *testing.T) {
+	w := newTenants(t)
+	spare := w.addVolume("spare").get("id")
+	gate := &gatedVolumes{connecting: make(chan string), result: make(chan error)}
+	w.parts.Volumes = gate
+	type request = argonv1.ImportMachineRequest
+	stream := w.machines.ImportMachine(t.Context())
+	machine := &argonv1.CreateMachineRequest{Name: "m"}
+	w.must(stream.Send(&request{Part: &argonv1.ImportMachineRequest_Machine{Machine: machine}}))
+	for range 2 {
+		file := &argonv1.ImportMachineRequest_File{Format: "raw"}
+		w.must(stream.Send(&request{Part: &argonv1.ImportMachineRequest_File_{File: file}}))
+		w.must(stream.Send(&request{Part: &argonv1.ImportMachineRequest_Data{Data: disk(ops.MiB)}}))
+	}
+	w.must(stream.CloseRequest())
+
+	<-gate.connecting
+	w.root.ok("RemoveVolume", `{"name": "m-2"}`)
+	w.root.ok("SetVolume", `{"name": "spare", "newName": "m-2"}`)
+	gate.result <- nil
+	if <-gate.connecting == spare {
+		t.Error("the import connected the volume that took the name of its second disk")
+	}
+	gate.result <- errors.New("no such volume")
+	for err := error(nil); err == nil; {
+		_, err = stream.Receive()
+	}
+	if v, err := w.store.Volumes.Get(t.Context(), spare); err != nil || v.GetRemoving() {
+		t.Errorf("the failed import removed a volume that it did not create: %v", err)
+	}
+}
+
+func TestPinnedOperationDetectsAReplacement(t *testing.T) {
+	w := newTenants(t)
+	w.addVolume("spare")
+	read := w.addVolume("db")
+	ctx := ops.Pin(t.Context(), catalog.KindVolume, &argonv1.Meta{Name: "db"})
+	nothing := func(*catalog.State, *catalog.Txn) error { return nil }
+	w.must(w.parts.Update(ctx, nothing))
+	w.replaceVolume("db")
+
+	if err := w.parts.Update(ctx, nothing); err == nil {
+		t.Error("a later step ran on the replacement")
+	}
+	w.must(w.parts.CleanUp(ctx, nothing))
+	w.root.fails("was changed since", "RemoveVolume", `{"name": "db", "revision": %q}`, read.get("revision"))
+
+	peer := w.root.in("")
+	setForwarded(ctx, peer.header, "B")
+	peer.fails("was replaced", "ExportVolume", `{"volume": "db", "format": "raw", "snapshot": "s"}`)
+	peer.fails("was replaced", "ImportVolume", `{"header": {"name": "db"}}`)
+	peer.ok("GetVolume", `{"name": "old"}`)
+}
+
+// A confirmation applies to the object about which the user was asked.
+func TestClientPinsNamesAcrossCalls(t *testing.T) {
+	w := newTenants(t)
+	w.addVolume("db")
+	w.addVolume("spare")
+	w.must(w.snapshot("db", "monday"))
+	socket := filepath.Join(t.TempDir(), "s")
+	listener, err := net.Listen("unix", socket)
+	w.must(err)
+	server := httptest.Server{
+		Listener: listener, Config: &http.Server{Handler: ForSocket(w.api.Handler()), Protocols: &http.Protocols{}},
+	}
+	server.Config.Protocols.SetUnencryptedHTTP2(true)
+	server.Start()
+	defer server.Close()
+	c, err := client.Dial(client.Options{Socket: socket, PinNames: true})
+	w.must(err)
+	defer c.Close()
+
+	_, err = call(t, c.Volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "db"})
+	confirmed := &argonv1.RemoveVolumeRequest{Name: "db", AcceptedLosses: client.DetailOf(err).GetLosses()}
+	w.replaceVolume("db")
+	_, err = call(t, c.Volumes.RemoveVolume, confirmed)
+	wantError(t, err, connect.CodeAborted, "was replaced")
+}
+
+func TestApplyChecksTheRevisionOfAVolume(t *testing.T) {
+	w := newTenants(t)
+	w.addVolume("spare")
+	revision := w.addVolume("db").get("revision")
+	w.replaceVolume("db")
+	files := strings.TrimRight(manifest("{kind: volume, name: db, sizeBytes: 2MiB}"), "}\n")
+	const step = `{"resource": {"kind": "volume", "name": "db"}, "revision": %q}`
+	w.root.fails("was changed since", "Apply", `%s, "steps": [`+step+`]}`, files, revision)
+}
