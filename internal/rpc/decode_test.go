@@ -1,14 +1,21 @@
 package rpc
 
 import (
+	"errors"
+	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
+	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
 // An overly complex request must be rejected before it is decoded. Any authenticated caller can send
@@ -21,5 +28,62 @@ func TestComplexRequestIsRefusedBeforeDecoding(t *testing.T) {
 	ForSocket(New(&fakeLocal{}, slog.New(slog.DiscardHandler)).Handler()).ServeHTTP(res, req)
 	if !strings.Contains(res.Body.String(), "too complex") {
 		t.Errorf("got status %d and body %s, want a refusal of the request's complexity", res.Code, res.Body)
+	}
+}
+
+func TestUnknownInputIsRefused(t *testing.T) {
+	w := newTenants(t)
+	const text, binary, stream = "application/json", "application/proto", "application/connect+proto"
+	const field999 = "\xb8\x3e\x01"
+	const header = "\x0a\x03\x0a\x01v" // an import header with the name v
+	frame := func(m string) string { return "\x00\x00\x00\x00" + string(rune(len(m))) + m }
+	for _, c := range []struct{ rpc, query, format, body, want string }{
+		{"RemoveVolume", "", text, `{"name": "v", "dryRun": true}`, "unknown field"},
+		{"RemoveVolume", "?dryRun=true", text, `{"name": "v"}`, "query parameters"},
+		{"CreateMachine", "", text + "; charset=utf-8", `{"spec": {"cores": 2}}`, "unknown field"},
+		{"ListVolumes", "", text, `{"healths": ["UNAVAILABLE"]}`, "invalid value for enum"},
+		{"ListVolumes", "", text, `{"healths": [99]}`, "unknown VolumeHealth value 99"},
+		{"WatchVolume", "", "application/connect+json", frame(`{"x": 1}`), "unknown field"},
+		{"RemoveVolume", "", binary, field999, "unknown field"},
+		{"WatchVolume", "", stream, frame(field999), "unknown field"},
+		{"ImportVolume", "", stream, frame("\x0a\x03" + field999), "header: unknown field"},
+		{"ImportVolume", "", stream, frame(header) + frame(field999), "unknown field"},
+	} {
+		url := w.root.server.URL + procedureNamed(c.rpc) + c.query
+		res, err := w.root.server.Client().Post(url, c.format, strings.NewReader(c.body))
+		w.must(err)
+		body, err := io.ReadAll(res.Body)
+		w.must(errors.Join(err, res.Body.Close()))
+		if !strings.Contains(string(body), c.want) {
+			t.Errorf("%s%s %q: got %q, want %q", c.rpc, c.query, c.body, body, c.want)
+		}
+	}
+}
+
+func TestOnlyServersMaySendUnknownFields(t *testing.T) {
+	server := ops.Caller{Kind: ops.Server}
+	for name, c := range map[string]struct {
+		caller   ops.Caller
+		request  proto.Message
+		accepted bool
+	}{
+		"server":           {server, &argonv1.FetchImageRequest{}, true},
+		"joining server":   {ops.Caller{}, &argonv1.AdmitRequest{}, true},
+		"forwarded client": {ops.Caller{Kind: ops.Bearer, By: &server}, &argonv1.RemoveVolumeRequest{}, false},
+	} {
+		c.request.ProtoReflect().SetUnknown([]byte("\xb8\x3e\x01"))
+		err := checkRequest(ops.WithCaller(t.Context(), c.caller), connect.Peer{}, c.request)
+		if (err == nil) != c.accepted {
+			t.Errorf("%s: error = %v, want accepted = %t", name, err, c.accepted)
+		}
+	}
+}
+
+func TestCompressedRequestIsLimited(t *testing.T) {
+	w := newTenants(t)
+	secrets := argonv1connect.NewSecretServiceClient(w.root, w.root.server.URL, connect.WithSendGzip())
+	_, err := call(t, secrets.SetSecret, &argonv1.SetSecretRequest{Value: make([]byte, 2*MaxMessage)})
+	if connect.CodeOf(err) != connect.CodeResourceExhausted {
+		t.Errorf("error = %v, want the size limit", err)
 	}
 }

@@ -9,11 +9,13 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
-// interceptor authorizes and audits each call, and maps each error to its Connect code.
+// interceptor authorizes, checks and audits each call, and maps each error to its Connect code.
 type interceptor struct{ api *API }
 
 func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
@@ -21,6 +23,9 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		c := i.api.begin(ctx, req.Spec().Procedure, req.Any())
 		if err = i.api.authorize(ctx, c.procedure); err == nil {
 			err = i.api.authorizeObject(ctx, c.procedure, c.request)
+		}
+		if err == nil {
+			err = checkRequest(ctx, req.Peer(), c.request)
 		}
 		if err == nil {
 			ctx = pinRequest(ctx, req)
@@ -50,7 +55,7 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
 		c := i.api.begin(ctx, conn.Spec().Procedure, nil)
 		if c.err = i.api.authorize(ctx, c.procedure); c.err == nil {
-			checked := &checkedStream{conn, func(first any) error {
+			checked := &checkedStream{conn, ctx, func(first any) error {
 				c.request = first
 				if err := i.api.authorizeObject(ctx, c.procedure, first); err != nil {
 					return err
@@ -99,20 +104,42 @@ func procedureFor(request proto.Message) string {
 }
 
 // checkedStream authorizes and audits a streaming call when its first message arrives, because that
-// message names the object that the call acts on.
+// message names the object that the call acts on. It passes every message to checkRequest.
 type checkedStream struct {
 	connect.StreamingHandlerConn
+	ctx   context.Context
 	check func(first any) error // nil after it has succeeded
 }
 
 // Receive implements connect.StreamingHandlerConn.
 func (s *checkedStream) Receive(m any) error {
-	if err := s.StreamingHandlerConn.Receive(m); err != nil || s.check == nil {
+	if err := s.StreamingHandlerConn.Receive(m); err != nil {
 		return err
 	}
-	if err := s.check(m); err != nil {
-		return err
+	if s.check != nil {
+		if err := s.check(m); err != nil {
+			return err
+		}
+		s.check = nil
 	}
-	s.check = nil
+	return checkRequest(s.ctx, s.Peer(), m)
+}
+
+// checkRequest rejects a client's request if a part of it is too large or would be ignored. Servers are
+// exempt, because a newer server sends unknown fields during a rolling upgrade.
+func checkRequest(ctx context.Context, from connect.Peer, request any) error {
+	switch request.(type) {
+	case *argonv1.AdmitRequest, *argonv1.RenewCertificateRequest: // The server may have no valid certificate.
+		return nil
+	}
+	if ops.CallerFrom(ctx).Kind == ops.Server {
+		return nil
+	}
+	if len(from.Query) > 0 {
+		return ops.Invalidf("invalid request: query parameters are not supported")
+	}
+	if err := fieldlimit.Check(request.(proto.Message)); err != nil {
+		return ops.Invalidf("invalid request: %w", err)
+	}
 	return nil
 }

@@ -47,7 +47,7 @@ func TestSetMachineFields(t *testing.T) {
 	refused(&argonv1.SetMachineRequest{Detach: []string{"nope"}}, connect.CodeFailedPrecondition, "is not attached")
 	refused(&argonv1.SetMachineRequest{Boot: "data"}, connect.CodeFailedPrecondition, "is not attached")
 	refused(&argonv1.SetMachineRequest{UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"networks"}}}, connect.CodeInvalidArgument, "network interfaces")
-	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Firmware: 9}}, connect.CodeInvalidArgument, "bios or uefi")
+	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Firmware: 9}}, connect.CodeInvalidArgument, "unknown Firmware value 9")
 	for _, mask := range []*fieldmaskpb.FieldMask{nil, {Paths: []string{"cloud_init.user_data"}}} {
 		refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{UserData: []byte("x")}}, UpdateMask: mask}, connect.CodeInvalidArgument, "use SetCloudInit")
 	}

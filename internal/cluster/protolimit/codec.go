@@ -64,7 +64,7 @@ func (jsonCodec) Marshal(v any) ([]byte, error) {
 	return protojson.Marshal(m)
 }
 
-// Unmarshal discards unknown fields, as Connect's own codec does.
+// Unmarshal rejects unknown fields and enum names, which Connect's own codec would discard.
 func (c jsonCodec) Unmarshal(text []byte, v any) error {
 	m, err := asMessage(v)
 	if err != nil {
@@ -73,5 +73,5 @@ func (c jsonCodec) Unmarshal(text []byte, v any) error {
 	if err := c.limit.CheckJSON(text); err != nil {
 		return err
 	}
-	return protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(text, m)
+	return protojson.Unmarshal(text, m)
 }
