@@ -39,6 +39,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/history"
 	"github.com/argon-cluster/argon/internal/cluster/lease"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/control/leadership"
@@ -413,5 +414,7 @@ func (s *server) rpcParts(m *memberParts) *ops.Parts {
 			return s.member.Membership.HasKeys(ctx, m.view, id)
 		},
 		Now: time.Now, Log: s.Log, SignCertificate: m.apps.SignCertificate, DescribeFrozen: m.fence.DescribeFrozen,
+
+		Imports: &peerlimit.Counter{},
 	}
 }

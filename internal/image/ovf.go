@@ -2,7 +2,6 @@ package image
 
 import (
 	"cmp"
-	"encoding/xml"
 	"fmt"
 	"io"
 	"net/url"
@@ -12,6 +11,7 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/parselimit"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -88,7 +88,7 @@ const (
 
 func parseOVF(text []byte, files map[string]section, f io.ReaderAt) (*ovaContents, error) {
 	var e envelope
-	if err := xml.Unmarshal(text, &e); err != nil {
+	if err := parselimit.UnmarshalXML(text, &e); err != nil {
 		return nil, notImagef("parse OVA descriptor: %.120s", err)
 	}
 	if len(e.Systems) != 1 {

@@ -30,11 +30,12 @@ func TestConvertMachineDefinition(t *testing.T) {
 		{format: proxmox, text: "cores: 3\nboot: order=scsi1\nscsi0: " + fifo + "\nscsi1: x\nide2: none,media=cdrom\nscsihw: \xff\n", disks: "scsi1 scsi0"},
 		{format: incus, text: "type: virtual-machine\nconfig: {instance: {expanded_config: {limits.cpu: '3'}}}"},
 		{format: libvirt, text: `<!DOCTYPE d [<!ENTITY x SYSTEM "file://` + fifo + `">]><domain><vcpu>&x;</vcpu></domain>`, fail: "entity"},
-		{format: libvirt, text: strings.Repeat("<a>", 300_000), fail: "depth"},
+		{format: libvirt, text: strings.Repeat("<a>", 50_000), fail: "depth"},
+		{format: libvirt, text: strings.Repeat("<a>", 300_000), fail: "too many elements"},
 		{format: libvirt, text: "<domain><devices>" + strings.Repeat("<interface/>", 257) + "</devices></domain>", fail: "more than 256"},
 		{format: proxmox, text: "scsi0: x\n" + strings.Repeat("\n", vmimport.MaxDefinition), fail: "larger than"},
 		{format: proxmox, text: "cores: 3", fail: "no disk"},
-		{format: incus, text: "a: &a x\nb: *a", fail: "aliases"},
+		{format: incus, text: "a: &a [*a]", fail: "aliases"},
 		{fail: "format"},
 	} {
 		res, err := call(t, w.machines.ConvertMachineDefinition, &argonv1.ConvertMachineDefinitionRequest{Format: tt.format, Definition: []byte(tt.text)})

@@ -10,6 +10,7 @@ package apply
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -21,7 +22,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/host/parselimit"
 )
 
 // request returns an empty create request for a kind, or nil if the kind is unknown.
@@ -55,24 +58,60 @@ type Sizes func(string) (uint64, error)
 // same line.
 var separator = regexp.MustCompile(`(?m)^---(?:[ \t]+|\r?$)`)
 
-// Read parses the documents of a file. The error lists every invalid document.
-func Read(file string, data []byte, sizes Sizes) (list []*Document, err error) {
-	starts, ends := []int{0}, []int{}
-	for _, at := range separator.FindAllIndex(data, -1) {
-		starts, ends = append(starts, at[1]), append(ends, at[0])
+const (
+	// maxDocuments limits the documents of one request. Each document can become a step of a plan.
+	maxDocuments = fieldlimit.MaxList
+	// maxProblems limits the mistakes that one error lists.
+	maxProblems = 20
+)
+
+// problems collects the first maxProblems mistakes in a request.
+type problems []error
+
+func (p *problems) add(err error) {
+	if err != nil && !p.full() {
+		*p = append(*p, err)
 	}
-	ends = append(ends, len(data))
-	for i, start := range starts {
-		part := data[start:ends[i]]
-		if blank(part) {
+}
+
+func (p *problems) full() bool { return len(*p) == maxProblems }
+
+func (p *problems) err() error { return errors.Join(*p...) }
+
+// Read parses the documents of a file. The error lists the invalid documents.
+func Read(file string, data []byte, sizes Sizes) ([]*Document, error) {
+	r := reader{sizes: sizes}
+	list := r.read(file, data)
+	return list, r.err()
+}
+
+// reader parses the files of one request, which share its limits.
+type reader struct {
+	problems
+	sizes     Sizes
+	budget    parselimit.YAMLBudget
+	documents int
+}
+
+func (r *reader) read(file string, data []byte) (list []*Document) {
+	parts := separator.Split(string(data), maxDocuments+1)
+	r.documents += len(parts)
+	if r.documents > maxDocuments {
+		r.add(fmt.Errorf("%s: too many documents (limit %d in all files)", file, maxDocuments))
+		return nil
+	}
+	lines := 0
+	for _, text := range parts {
+		part, before := []byte(text), lines
+		lines += strings.Count(text, "\n")
+		if blank(part) || r.full() {
 			continue
 		}
-		before := bytes.Count(data[:start], []byte("\n"))
-		first := before + 1 + bytes.Count(part[:len(part)-len(bytes.TrimLeft(part, " \t\r\n"))], []byte("\n"))
-		d, failed := readOne(append(bytes.Repeat([]byte("\n"), before), part...), sizes)
+		first := lines + 1 - strings.Count(strings.TrimLeft(text, " \t\r\n"), "\n")
 		where := fmt.Sprintf("%s, line %d", file, first)
-		if failed != nil {
-			err = errors.Join(err, fmt.Errorf("%s: %w", where, failed))
+		d, err := r.readAt(before, part)
+		if err != nil {
+			r.add(fmt.Errorf("%s: %w", where, err))
 			continue
 		}
 		if d.Where = where; strings.HasSuffix(file, ConvertedSuffix) {
@@ -80,7 +119,19 @@ func Read(file string, data []byte, sizes Sizes) (list []*Document, err error) {
 		}
 		list = append(list, d)
 	}
-	return list, err
+	return list
+}
+
+// readAt parses a document that follows the given number of lines. An invalid document is parsed again
+// with padding, so that the error has the file's line numbers. Padding all documents takes quadratic time.
+func (r *reader) readAt(lines int, text []byte) (*Document, error) {
+	budget := r.budget
+	d, err := readOne(text, r.sizes, &r.budget)
+	if err != nil && lines > 0 {
+		_, located := readOne(append(bytes.Repeat([]byte("\n"), lines), text...), r.sizes, &budget)
+		return nil, cmp.Or(located, err)
+	}
+	return d, err
 }
 
 // blank reports whether part contains only whitespace and comments.
@@ -93,8 +144,8 @@ func blank(part []byte) bool {
 	return true
 }
 
-func readOne(text []byte, sizes Sizes) (*Document, error) {
-	value, err := decodeYAML(text)
+func readOne(text []byte, sizes Sizes, budget *parselimit.YAMLBudget) (*Document, error) {
+	value, err := decodeYAML(text, budget)
 	if err != nil {
 		return nil, errors.New(strings.Join(strings.Fields(strings.TrimPrefix(err.Error(), "yaml: ")), " "))
 	}
@@ -126,6 +177,9 @@ func readOne(text []byte, sizes Sizes) (*Document, error) {
 		_, message, _ := strings.Cut(err.Error(), "): ") // drop the position, which refers to the generated JSON
 		return nil, fmt.Errorf("%s: %s", d, message)
 	}
+	if err := fieldlimit.Check(d.Request); err != nil {
+		return nil, fmt.Errorf("%.100s: %w", d, err)
+	}
 	if d.directives.Replace {
 		d.present["spec"] = allFields(d.Request.(*argonv1.CreateAppRequest).GetSpec().ProtoReflect())
 	}
@@ -134,16 +188,17 @@ func readOne(text []byte, sizes Sizes) (*Document, error) {
 }
 
 // Sort puts documents in creation order and rejects duplicates.
-func Sort(list []*Document) (err error) {
+func Sort(list []*Document) error {
+	var found problems
 	seen := map[ops.Resource]*Document{}
 	for _, d := range list {
 		if other := seen[d.Resource]; other != nil {
-			err = errors.Join(err, fmt.Errorf("%s: %s is already defined in %s", d.Where, d, other.Where))
+			found.add(fmt.Errorf("%s: %s is already defined in %s", d.Where, d, other.Where))
 		}
 		seen[d.Resource] = d
 	}
 	slices.SortStableFunc(list, func(a, b *Document) int { return a.rank() - b.rank() })
-	return err
+	return found.err()
 }
 
 // rank returns a document's position in the creation order, which depends on its kind. An app that

@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -32,5 +33,22 @@ func TestAliasExpansionIsLimited(t *testing.T) {
 	}
 	if got := list[0].Request.(*argonv1.CreateAppRequest).GetSpec().GetTemplate().GetContainer().GetCommand(); len(got) != 2 {
 		t.Errorf("command = %q, want the aliased list", got)
+	}
+}
+
+func TestRequestIsLimitedAsAWhole(t *testing.T) {
+	const app = "{kind: app, name: a, spec: {template: {container: {arguments: [&a %s%s]}}}}\n---\n"
+	expanding := fmt.Sprintf(app, strings.Repeat("x", 1000), strings.Repeat(", *a", 90))
+	for want, text := range map[string]string{
+		"when parsed":        strings.Repeat(expanding, 200),
+		"too many documents": strings.Repeat("a\n---\n", maxDocuments),
+		"must be a map":      strings.Repeat("a\n---\n", 1000),
+		"image: too long":    "{kind: volume, name: a, image: " + strings.Repeat("x", 5000) + "}",
+		"line 5: key":        "{kind: volume, name: a}\n---\nkind: volume\nname: b\nname: c",
+	} {
+		_, err := parseText(text)
+		if got := fmt.Sprint(err); !strings.Contains(got, want) || strings.Count(got, "\n") >= maxProblems {
+			t.Errorf("error = %.200s, want at most %d lines with %q", got, maxProblems, want)
+		}
 	}
 }

@@ -2,7 +2,6 @@ package apply
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -51,33 +50,37 @@ func under(field string, fields []string) bool {
 	return slices.ContainsFunc(fields, func(f string) bool { return field == f || strings.HasPrefix(field, f+".") })
 }
 
-// Plan returns the necessary steps in execution order. The error lists every problem.
+// Plan returns the necessary steps in execution order. The error lists the problems.
 func (p *State) Plan(desired []*Document) ([]Step, error) { return p.plan(desired, desired) }
 
 // plan is like Plan, but returns steps only for the documents in "selected". Those documents may
 // refer to any document in "desired", which is the full list.
 func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
+	var found problems
 	for _, d := range selected {
+		if found.full() {
+			break
+		}
 		if failed := p.checkDocument(d); failed != nil {
-			err = errors.Join(err, fmt.Errorf("%s: %s: %w", d.Where, d, failed))
+			found.add(fmt.Errorf("%s: %s: %w", d.Where, d, failed))
 		}
 		if d.directives.External {
 			continue
 		}
-		err = errors.Join(err, p.checkReferences(d, desired))
+		found.add(p.checkReferences(d, desired))
 		Rename(d.Request, p.nameOf)
 		have := p.resources[d.Resource]
 		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && g.GetSpec().GetTemplate().GetContainer().GetImageId() == "" && !g.GetSpec().GetTemplate().GetContainer().GetBus() {
-			err = errors.Join(err, fmt.Errorf("%s: %s: spec.template.container.imageId is required", d.Where, d))
+			found.add(fmt.Errorf("%s: %s: spec.template.container.imageId is required", d.Where, d))
 		}
 		if m, ok := d.Request.(*argonv1.CreateMachineRequest); ok && have == nil && m.GetSpec().GetContainer() != nil && m.GetSpec().GetContainer().GetImageId() == "" {
-			err = errors.Join(err, fmt.Errorf("%s: %s: spec.container.imageId is required", d.Where, d))
+			found.add(fmt.Errorf("%s: %s: spec.container.imageId is required", d.Where, d))
 		}
 		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && startsWithoutInstances(d, g.GetSpec()) {
 			if d.isComposeService() { // The app is created when the service gets a replica.
 				continue
 			}
-			err = errors.Join(err, fmt.Errorf("%s: %s: spec.instances: a new app needs at least one instance", d.Where, d))
+			found.add(fmt.Errorf("%s: %s: spec.instances: a new app needs at least one instance", d.Where, d))
 		}
 		if have == nil {
 			steps = append(steps, Step{Document: d, desired: d.Request})
@@ -98,9 +101,9 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			switch {
 			case under(c.Path, kindNamed(d.Kind).createOnly):
 			case !under(c.Path, kindNamed(d.Kind).changeable), c.Path == "spec.singleton" && c.To == "true":
-				err = errors.Join(err, fmt.Errorf("%s: %s exists, and apply cannot change its %s from %s to %s", d.Where, d, c.Field, c.From, c.To))
+				found.add(fmt.Errorf("%s: %s exists, and apply cannot change its %s from %s to %s", d.Where, d, c.Field, c.From, c.To))
 			case under(c.Path, kindNamed(d.Kind).needsStop) && p.running[d.Resource]:
-				err = errors.Join(err, fmt.Errorf("%s: %s is running: stop it before you change its %s", d.Where, d, c.Field))
+				found.add(fmt.Errorf("%s: %s is running: stop it before you change its %s", d.Where, d, c.Field))
 			default:
 				changes = append(changes, c)
 			}
@@ -116,7 +119,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			steps = append(steps, s)
 		}
 	}
-	return steps, err
+	return steps, found.err()
 }
 
 // startsWithoutInstances reports whether an app's document explicitly asks for zero instances. This
@@ -145,7 +148,8 @@ func isFile(image string) bool { return strings.HasPrefix(image, ".") || strings
 
 // checkReferences returns an error for each resource that a document refers to, but that neither
 // exists in the cluster nor is defined by another document.
-func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
+func (p *State) checkReferences(d *Document, desired []*Document) error {
+	var found problems
 	for _, r := range References(d.Request) {
 		r.Name = fetch.Redact(r.Name)
 		has := func(kind, name string) bool {
@@ -157,15 +161,15 @@ func (p *State) checkReferences(d *Document, desired []*Document) (err error) {
 		case r.Kind == "app image" && r.Name != "": // it may be in a registry, or in a file that the client imports
 		case d.Kind == catalog.KindMachine && r.Kind == catalog.KindImage && strings.Contains(r.Name, "://"): // it will be downloaded
 		case r.Kind == "app image", r.Kind == catalog.KindImage && isFile(r.Name):
-			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %q is a file: import it first, and use the image's name", d.Where, d, r.Field, r.Name))
+			found.add(fmt.Errorf("%s: %s: %s: %q is a file: import it first, and use the image's name", d.Where, d, r.Field, r.Name))
 		case r.Kind == catalog.KindSecret:
-			err = errors.Join(err, ops.WithRemedies(fmt.Errorf("%s: %s: %s: secret %q not found", d.Where, d, r.Field, r.Name),
+			found.add(ops.WithRemedies(fmt.Errorf("%s: %s: %s: secret %q not found", d.Where, d, r.Field, r.Name),
 				ops.Remedy(ops.ActionCreate, catalog.KindSecret, r.Name)))
 		default:
-			err = errors.Join(err, fmt.Errorf("%s: %s: %s: %s %q not found in the cluster or the files", d.Where, d, r.Field, r.Kind, r.Name))
+			found.add(fmt.Errorf("%s: %s: %s: %s %q not found in the cluster or the files", d.Where, d, r.Field, r.Kind, r.Name))
 		}
 	}
-	return err
+	return found.err()
 }
 
 // alignVolume prepares an existing volume for the comparison with a document. A volume that is moving

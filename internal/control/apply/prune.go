@@ -3,15 +3,14 @@ package apply
 import (
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/control/workload/shares"
 )
 
@@ -246,9 +245,8 @@ type user struct {
 	key ops.Resource
 	// uses holds the resources that the document or resource refers to.
 	uses map[ops.Resource]bool
-	// mounts holds patterns that match the names of the volumes that are mounted by this document
-	// or resource.
-	mounts []*regexp.Regexp
+	// mounts holds the volume mounts, whose names may contain an instance placeholder.
+	mounts []*argonv1.AppVolume
 }
 
 func newUser(key ops.Resource, request proto.Message) user {
@@ -260,21 +258,14 @@ func newUser(key ops.Resource, request proto.Message) user {
 			u.uses[resource(catalog.KindApp, r.Name)], u.uses[resource(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))] = true, true
 		}
 	}
-	var volumes []*argonv1.AppVolume
 	switch r := request.(type) {
 	case *argonv1.CreateMachineRequest:
-		volumes = r.GetVolumes()
+		u.mounts = r.GetVolumes()
 	case *argonv1.CreateShareRequest:
-		volumes = []*argonv1.AppVolume{{Name: shares.VolumeName(r.GetName())}, {Name: shares.RecoveryVolumeName(r.GetName())}}
+		u.mounts = []*argonv1.AppVolume{{Name: shares.VolumeName(r.GetName())}, {Name: shares.RecoveryVolumeName(r.GetName())}}
 	case *argonv1.CreateAppRequest:
-		volumes = r.GetSpec().GetVolumes()
+		u.mounts = r.GetSpec().GetVolumes()
 		u.uses[resource(catalog.KindApp, r.GetSpec().GetTemplate().GetContainer().GetMessagingGroup())] = true
-	}
-	for _, v := range volumes {
-		pattern := strings.ReplaceAll(regexp.QuoteMeta(v.GetName()), regexp.QuoteMeta("{instance}"), "[0-9]+")
-		if re, err := regexp.Compile("^" + pattern + "$"); err == nil { // an invalid name matches no volume
-			u.mounts = append(u.mounts, re)
-		}
 	}
 	return u
 }
@@ -283,7 +274,8 @@ func newUser(key ops.Resource, request proto.Message) user {
 // destroy.
 func (u user) needs(r *argonv1.PruneStep) bool {
 	usesVolume := func(name string) bool {
-		return u.uses[resource(catalog.KindVolume, name)] || slices.ContainsFunc(u.mounts, func(re *regexp.Regexp) bool { return re.MatchString(name) })
+		return u.uses[resource(catalog.KindVolume, name)] ||
+			slices.ContainsFunc(u.mounts, func(v *argonv1.AppVolume) bool { return apps.MatchesVolume(v, name) })
 	}
 	if r.GetResource().GetKind() == catalog.KindVolume {
 		return usesVolume(r.GetResource().GetName())

@@ -3,7 +3,6 @@ package apply
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -97,25 +96,30 @@ func mutate[Req, Res proto.Message](ctx context.Context, c Service, op func(cont
 	return res, err
 }
 
-// Parse parses the files and returns their documents in dependency order. The error lists every
-// mistake. At least one document is required.
+// Parse parses the files and returns their documents in dependency order. The error lists the
+// mistakes. At least one document is required.
 //
 // If the "pruning" argument is true, every file must contain a document. An empty file usually
 // results from a failed template or download, and pruning would remove every resource that the file
 // previously defined.
 func Parse(files []*argonv1.ManifestFile, pruning bool) (list []*Document, err error) {
 	var names []string
+	r := reader{sizes: bytesize.Parse}
 	for _, f := range files {
-		more, failed := Read(f.GetName(), f.GetContent(), bytesize.Parse)
+		known := len(r.problems)
+		more := r.read(f.GetName(), f.GetContent())
 		for _, d := range more {
-			d.file, failed = f, errors.Join(failed, d.normalizeRegistry())
+			d.file = f
+			r.add(d.normalizeRegistry())
 		}
-		if pruning && failed == nil && len(more) == 0 {
-			failed = fmt.Errorf("prune: %s has no documents: delete the file if you want its resources removed", f.GetName())
+		if pruning && len(r.problems) == known && len(more) == 0 {
+			const advice = "delete the file if you want its resources removed"
+			r.add(fmt.Errorf("prune: %s has no documents: %s", f.GetName(), advice))
 		}
-		list, err, names = append(list, more...), errors.Join(err, failed), append(names, f.GetName())
+		list, names = append(list, more...), append(names, f.GetName())
 	}
-	if err = errors.Join(err, Sort(list)); err == nil && len(list) == 0 {
+	r.add(Sort(list))
+	if err = r.err(); err == nil && len(list) == 0 {
 		err = fmt.Errorf("no documents in %s: define at least one resource", cmp.Or(strings.Join(names, ", "), "the request"))
 	}
 	return list, err

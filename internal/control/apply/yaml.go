@@ -9,18 +9,18 @@ import (
 	"slices"
 
 	yamlv3 "gopkg.in/yaml.v3"
+
+	"github.com/argon-cluster/argon/internal/host/parselimit"
 )
 
-const (
-	// maxExpansion limits how much a YAML document may grow when its aliases are expanded. The
-	// limit is a multiple of the length of the document's text.
-	maxExpansion = 20
-	// maxDepth limits the nesting of a document with its aliases expanded.
-	maxDepth = 100
-)
+// maxDepth limits the nesting of a document with its aliases expanded.
+const maxDepth = 100
 
 // decodeYAML parses one YAML document into maps with string keys, slices and scalars.
-func decodeYAML(text []byte) (any, error) {
+func decodeYAML(text []byte, budget *parselimit.YAMLBudget) (any, error) {
+	if err := budget.Check(text); err != nil {
+		return nil, err
+	}
 	var root yamlv3.Node
 	documents := yamlv3.NewDecoder(bytes.NewReader(text))
 	if err := documents.Decode(&root); err != nil {
@@ -30,9 +30,6 @@ func decodeYAML(text []byte) (any, error) {
 	// it defines would be pruned.
 	if err := documents.Decode(&yamlv3.Node{}); !errors.Is(err, io.EOF) {
 		return nil, errors.New(`unexpected text after the end of the document: separate documents with a "---" line`)
-	}
-	if err := checkExpansion(&root, text); err != nil {
-		return nil, err
 	}
 	return valueOf(&root, 0)
 }
@@ -109,34 +106,4 @@ func expandMergeKey(fields map[string]any) bool {
 		}
 	}
 	return true
-}
-
-// checkExpansion rejects a document that would be too large or infinite once its YAML aliases are
-// expanded.
-func checkExpansion(root *yamlv3.Node, text []byte) error {
-	// Do not count leading newlines. They are padding that makes the document's line numbers match
-	// those of the file.
-	limit := maxExpansion * len(bytes.TrimLeft(text, "\n"))
-	anchors := map[*yamlv3.Node]int{}
-	var size func(*yamlv3.Node) int
-	size = func(n *yamlv3.Node) int {
-		if n.Kind == yamlv3.AliasNode {
-			if known, ok := anchors[n.Alias]; ok {
-				return known
-			}
-			return limit + 1 // The alias is inside its own anchor.
-		}
-		total := 1 + len(n.Value)
-		for _, child := range n.Content {
-			total = min(total+size(child), limit+1)
-		}
-		if n.Anchor != "" {
-			anchors[n] = total
-		}
-		return total
-	}
-	if size(root) > limit {
-		return fmt.Errorf("YAML aliases expand the document to more than %d times its size", maxExpansion)
-	}
-	return nil
 }

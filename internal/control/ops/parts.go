@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/history"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/host/logfile"
@@ -91,6 +92,9 @@ type Parts struct {
 	Route func(to netip.Addr) (source netip.Addr, device string, err error)
 	Now   func() time.Time
 	Log   *slog.Logger
+
+	// Imports counts the imports in progress by project. If it is nil, imports are not limited.
+	Imports *peerlimit.Counter
 }
 
 // Disks adds disks to this server.

@@ -1,10 +1,12 @@
 package ops
 
 import (
+	"context"
 	"errors"
 	"io"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -65,3 +67,20 @@ func ThrottleProgress(send func(image.Progress) error) func(image.Progress) {
 
 // ProgressInterval bounds how often an import reports its progress.
 const ProgressInterval = 200 * time.Millisecond
+
+// maxTenantImports limits the concurrent imports of one project on one server. A small compressed file
+// can make each of them hold a decompression window of 128 MiB.
+const maxTenantImports = 8
+
+// BeginImport counts an import toward the project's limit until end is called. Cluster admins have no limit.
+func (p *Parts) BeginImport(ctx context.Context) (end func(), err error) {
+	if p.Imports == nil || IsClusterAdmin(ctx, p.CachedState(ctx)) {
+		return func() {}, nil
+	}
+	project := record.ProjectName(ProjectFrom(ctx))
+	if !p.Imports.Acquire(project, 1, maxTenantImports) {
+		return nil, Errorf(ReasonTooMany, "project %s: too many imports in progress on this server (limit %d)",
+			project, maxTenantImports)
+	}
+	return func() { p.Imports.Release(project, 1) }, nil
+}

@@ -17,6 +17,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/parselimit"
 )
 
 const (
@@ -107,7 +108,7 @@ func checkYAML(what string, data []byte, mark string) error {
 		return nil
 	}
 	var v map[string]any
-	if err := yaml.Unmarshal(data, &v); err != nil {
+	if err := parselimit.UnmarshalYAML(data, &v); err != nil {
 		line, _, _ := strings.Cut(err.Error(), "\n")
 		return invalidf("parse %s: %s", what, strings.TrimPrefix(line, "error converting YAML to JSON: "))
 	}
@@ -118,7 +119,8 @@ func checkYAML(what string, data []byte, mark string) error {
 // replaces the mounts that are passed to Files.
 func SetsMounts(userData []byte) bool {
 	var config map[string]any
-	return bytes.HasPrefix(userData, []byte("#cloud-config")) && yaml.Unmarshal(userData, &config) == nil && config["mounts"] != nil
+	return bytes.HasPrefix(userData, []byte("#cloud-config")) &&
+		parselimit.UnmarshalYAML(userData, &config) == nil && config["mounts"] != nil
 }
 
 // File is a file on the seed disk.

@@ -41,9 +41,12 @@ func TestCheck(t *testing.T) {
 		"many keys":                      {&argonv1.CloudInit{SshKeys: make([]string, 101)}, "at most 100"},
 		"broken configuration":           {&argonv1.CloudInit{UserData: []byte("#cloud-config\na: [\n")}, "parse user data"},
 		"broken network":                 {&argonv1.CloudInit{NetworkConfig: []byte("a: [\n")}, "parse network configuration"},
-		"a list":                         {&argonv1.CloudInit{NetworkConfig: []byte("- a\n")}, "parse network configuration"},
-		"at the size limit":              {&argonv1.CloudInit{UserData: bytes.Repeat([]byte("x"), MaxBytes)}, ""},
-		"above the size limit":           {&argonv1.CloudInit{UserData: bytes.Repeat([]byte("x"), MaxBytes), User: "a"}, "at most 65536"},
+		"aliases": {&argonv1.CloudInit{
+			UserData: []byte("#cloud-config\na: &a " + strings.Repeat("x", 9000) + "\nb:" + strings.Repeat("\n- *a", 99)),
+		}, "aliases expand"},
+		"a list":               {&argonv1.CloudInit{NetworkConfig: []byte("- a\n")}, "parse network configuration"},
+		"at the size limit":    {&argonv1.CloudInit{UserData: bytes.Repeat([]byte("x"), MaxBytes)}, ""},
+		"above the size limit": {&argonv1.CloudInit{UserData: bytes.Repeat([]byte("x"), MaxBytes), User: "a"}, "at most 65536"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := Check(c.boot)

@@ -52,7 +52,7 @@ type definedDisk = argonv1.ConvertMachineDefinitionResponse_Disk
 func (m *Machine) parse(req *argonv1.ConvertMachineDefinitionRequest) (disks []*definedDisk, err error) {
 	switch text := req.GetDefinition(); req.GetFormat() {
 	case argonv1.DefinitionFormat_DEFINITION_FORMAT_LIBVIRT:
-		elements, err := m.readDomain(bytes.NewReader(text))
+		elements, err := m.readDomain(text)
 		for _, d := range elements {
 			disks = append(disks, &definedDisk{Source: sourceOf(d), Raw: d.first("driver").attr("type") == "raw", BackingSource: sourceOf(d.first("backingStore"))})
 		}

@@ -12,10 +12,9 @@ import (
 	"strings"
 
 	"github.com/dustin/go-humanize"
-	yamlv3 "gopkg.in/yaml.v3"
-	"sigs.k8s.io/yaml"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/parselimit"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -71,7 +70,7 @@ func (m *Machine) readIncusIndex(from io.Reader) error {
 		Config    struct{ Container, Instance *incusInstance }
 	}
 	text, err := io.ReadAll(from)
-	switch err := cmp.Or(err, unmarshalWithoutAliases(text, &index)); {
+	switch err := cmp.Or(err, parselimit.UnmarshalYAML(text, &index)); {
 	case err != nil:
 		return fmt.Errorf("parse export index: %w", err)
 	case index.Type != "virtual-machine":
@@ -82,23 +81,6 @@ func (m *Machine) readIncusIndex(from io.Reader) error {
 	instance := cmp.Or(index.Config.Container, index.Config.Instance, &incusInstance{})
 	m.applyIncus(instance)
 	return m.applyArchitecture(instance.Architecture)
-}
-
-// unmarshalWithoutAliases decodes YAML that has no aliases. Incus writes none, and each alias would
-// cost a copy of its value in memory.
-func unmarshalWithoutAliases(text []byte, to any) error {
-	var document yamlv3.Node
-	if err := yamlv3.Unmarshal(text, &document); err != nil {
-		return err
-	}
-	if hasAlias(&document) {
-		return errors.New("YAML aliases are not supported")
-	}
-	return yaml.Unmarshal(text, to)
-}
-
-func hasAlias(n *yamlv3.Node) bool {
-	return n.Kind == yamlv3.AliasNode || slices.ContainsFunc(n.Content, hasAlias)
 }
 
 func (m *Machine) applyIncus(i *incusInstance) {

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"encoding/xml"
 	"fmt"
-	"io"
 	"math"
 	"slices"
 	"strings"
@@ -13,6 +12,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/parselimit"
 	"github.com/argon-cluster/argon/internal/image/vmimport/chain"
 )
 
@@ -80,9 +80,9 @@ func sourceOf(disk element) string {
 }
 
 // readDomain parses a domain and returns its disks, boot disk first.
-func (m *Machine) readDomain(from io.Reader) ([]element, error) {
+func (m *Machine) readDomain(text []byte) ([]element, error) {
 	var domain element
-	if err := xml.NewDecoder(from).Decode(&domain); err != nil {
+	if err := parselimit.UnmarshalXML(text, &domain); err != nil {
 		return nil, fmt.Errorf("parse domain XML: %w", err)
 	}
 	os, devices, cpus := domain.first("os"), domain.first("devices"), domain.first("vcpu")

@@ -244,7 +244,7 @@ func FuzzDescriptions(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		m := newMachine()
-		_, _ = m.readDomain(strings.NewReader(text))
+		_, _ = m.readDomain([]byte(text))
 		_ = m.readIncusIndex(strings.NewReader(text))
 		must(t, hardware.Check(m.Spec.GetModel()))
 		m.readProxmox(text, []string{"ide0", "scsi11"})

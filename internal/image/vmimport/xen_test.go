@@ -160,7 +160,7 @@ func TestLibvirtPlatforms(t *testing.T) {
 		"<domain type='kvm'><os><type arch='aarch64'>hvm</type></os></domain>": {Architecture: record.ARM64},
 	} {
 		m := newMachine()
-		if _, err := m.readDomain(strings.NewReader(xml)); err != nil || hardware.PlatformOf(m.Spec) != want {
+		if _, err := m.readDomain([]byte(xml)); err != nil || hardware.PlatformOf(m.Spec) != want {
 			t.Errorf("%s: %+v, %v", xml, hardware.PlatformOf(m.Spec), err)
 		}
 	}

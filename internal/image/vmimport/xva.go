@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/sha1"
 	"encoding/hex"
-	"encoding/xml"
 	"errors"
 	"fmt"
 	"hash"
@@ -20,6 +19,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/parselimit"
 	"github.com/argon-cluster/argon/internal/hypervisor/xen/xl"
 	"github.com/argon-cluster/argon/internal/image"
 )
@@ -159,7 +159,7 @@ func (o xvaObjects) devices(list xmlrpcValue, position string) (devices []xmlrpc
 // readXVA sets m.Spec from ova.xml, and returns the disks.
 func (m *Machine) readXVA(text []byte) ([]*definedDisk, error) {
 	var root xmlrpcValue
-	if err := xml.Unmarshal(text, &root); err != nil {
+	if err := parselimit.UnmarshalXML(text, &root); err != nil {
 		return nil, fmt.Errorf("parse %s: %w", xvaMetadata, err)
 	}
 	objects := xvaObjects{}

@@ -56,6 +56,11 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 	if err := ops.CheckStorageQuota(st, max(header.GetSizeBytes(), 1)); err != nil {
 		return err
 	}
+	end, err := s.Parts.BeginImport(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
 	req := image.Request{
 		URL: header.GetUrl(), Format: image.Format(header.GetFormat()),
 		SHA256: header.GetSha256(), Size: int64(header.GetSizeBytes()), Name: header.GetName(),

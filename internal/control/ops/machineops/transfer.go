@@ -41,6 +41,11 @@ func (s Machines) ImportMachine(ctx context.Context, stream machineImport) error
 	if err := checkImport(ctx, s.Parts, req); err != nil {
 		return err
 	}
+	end, err := s.Parts.BeginImport(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
 	report := ops.ThrottleProgress(func(g image.Progress) error {
 		return stream.Send(&argonv1.ImportMachineResponse{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)})
 	})

@@ -51,6 +51,11 @@ func (s Volumes) ImportVolume(ctx context.Context, from importVolumeStream) erro
 	if st.Servers.Get(s.Parts.ServerID).GetWitness() {
 		return ops.Errorf(ops.ReasonUnsuitable, "%s is a witness and stores no data: import on another server", ops.Resource{Kind: "server", Name: ops.ServerName(st, s.Parts.ServerID)})
 	}
+	end, err := s.Parts.BeginImport(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
 	i := &importer{Parts: s.Parts, freezer: s.Freezer, header: header, progress: ops.ThrottleProgress(func(g image.Progress) error {
 		return from.Send(&argonv1.ImportVolumeResponse{Progress: &argonv1.Progress{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)}})
 	})}
