@@ -2,7 +2,7 @@ package catalog
 
 import (
 	"context"
-	"crypto/rand"
+	"crypto/sha256"
 	"fmt"
 	"path"
 	"slices"
@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 )
 
 const (
@@ -29,8 +30,8 @@ const (
 	eventsPerTxn = 500
 )
 
-// Events is the cluster's event log. It retains the latest MaxEvents events, and is safe for
-// concurrent use.
+// Events is the cluster's event log. It retains about MaxEvents events (see expiredEvents), and is safe
+// for concurrent use.
 //
 // Events are ordered by catalog revision and not by time, because a server's clock may be
 // arbitrarily wrong. Events from such a server must not appear older than they are, and must not be
@@ -62,7 +63,8 @@ func (f EventFilter) matches(ev *argonv1.Event) bool {
 		(f.Since.IsZero() || !at.Before(f.Since)) && (f.Until.IsZero() || !at.After(f.Until)) && (f.Visible == nil || f.Visible(ev))
 }
 
-// Append writes events in the given order. It sets each event's ID, and its time if that is empty.
+// Append writes events in the given order. It sets each event's ID, and its time if that is empty, and
+// truncates long text. Appending the same event again, such as after a timeout, does not duplicate it.
 func (e *Events) Append(ctx context.Context, events ...*argonv1.Event) error {
 	for some := range slices.Chunk(events, eventsPerTxn) {
 		if err := e.append(ctx, some); err != nil {
@@ -73,22 +75,33 @@ func (e *Events) Append(ctx context.Context, events ...*argonv1.Event) error {
 }
 
 func (e *Events) append(ctx context.Context, events []*argonv1.Event) error {
-	if remote := e.etcd.remote(); remote != nil && e.prefix == eventsPrefix {
-		return remote.AppendEvents(ctx, events)
-	}
 	// The sequence number in an event's ID is a catalog revision read just before the write. Events
 	// that are written concurrently may therefore be ordered either way.
-	res, err := e.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
+	revision, err := e.etcd.revision(ctx)
 	if err != nil {
 		return fmt.Errorf("catalog: get sequence number for event %s: %w", events[0].GetReason(), err)
 	}
-	var ops []clientv3.Op
-	suffix := rand.Text()[:8]
 	for i, ev := range events {
 		if ev.Time == nil {
 			ev.Time = timestamppb.New(e.now())
 		}
-		ev.Id = eventID(res.Header.Revision, suffix, i)
+		fieldlimit.TruncateAll(ev)
+		// Keep the ID of an earlier attempt. No other ID matches the event's content.
+		if earlier := EventRevision(ev); earlier > revision || ev.GetId() != eventID(ev, earlier, i) {
+			ev.Id = eventID(ev, revision, i)
+		}
+	}
+	if remote := e.etcd.remote(); remote != nil && e.prefix == eventsPrefix {
+		return remote.AppendEvents(ctx, events)
+	}
+	return e.write(ctx, events)
+}
+
+// write stores events, and occasionally deletes old ones. A rewritten event keeps its creation revision,
+// so watches do not deliver it again.
+func (e *Events) write(ctx context.Context, events []*argonv1.Event) error {
+	var ops []clientv3.Op
+	for _, ev := range events {
 		value, err := proto.Marshal(ev)
 		if err != nil {
 			return fmt.Errorf("catalog: encode event %s: %w", ev.GetReason(), err)
@@ -105,13 +118,14 @@ func (e *Events) append(ctx context.Context, events []*argonv1.Event) error {
 	return e.trim(ctx, MaxEvents)
 }
 
-// eventID returns a unique ID that sorts by revision and then by position within the transaction.
-func eventID(revision int64, suffix string, i int) string {
-	id := fmt.Sprintf("%016x-%s", revision, suffix)
-	if i > 0 {
-		id += fmt.Sprintf("%03d", i)
-	}
-	return id
+// eventID returns an ID that sorts by revision and then by position within the transaction. The ID ends
+// with a hash of the event's content, a dot, and a hash of its owner.
+func eventID(ev *argonv1.Event, revision int64, i int) string {
+	content := proto.CloneOf(ev)
+	content.Id = ""
+	encoded, _ := proto.Marshal(content) // Events.write reports the error.
+	sum, owner := sha256.Sum256(encoded), sha256.Sum256([]byte(eventOwner(ev)))
+	return fmt.Sprintf("%016x-%03d%x.%x", revision, i, sum[:8], owner[:4])
 }
 
 // EventRevision returns the catalog revision just before an event was written.
@@ -128,26 +142,6 @@ func eventNumber(id string) int64 {
 // revision or a later one sort at or after this key.
 func (e *Events) keyAt(revision int64) string {
 	return fmt.Sprintf("%s%016x", e.prefix, max(revision, 0))
-}
-
-// trim deletes the oldest events so that no more than the given number remain.
-func (e *Events) trim(ctx context.Context, most int64) error {
-	res, err := e.etcd.Get(ctx, e.prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
-	if err != nil {
-		return fmt.Errorf("catalog: count events: %w", err)
-	}
-	if res.Count <= most {
-		return nil
-	}
-	res, err = e.etcd.Get(ctx, e.prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(res.Count-most+1))
-	if err != nil {
-		return fmt.Errorf("catalog: find old events: %w", err)
-	}
-	firstKept := string(res.Kvs[len(res.Kvs)-1].Key)
-	if err := e.etcd.Delete(ctx, e.prefix, clientv3.WithRange(firstKept)); err != nil {
-		return fmt.Errorf("catalog: delete old events: %w", err)
-	}
-	return nil
 }
 
 // List returns the latest events that match the filter, in write order. It returns at most limit

@@ -59,7 +59,7 @@ func (q *EventQueue) Run(ctx context.Context) error {
 	for {
 		select {
 		case e := <-q.queue:
-			// Retry an append that ctx interrupted. A duplicate event is better than a lost one.
+			// Retry an append that ctx interrupted.
 			if err := q.appendWithRetries(ctx, e); err != nil && ctx.Err() != nil {
 				q.finish(ctx, e)
 				return nil

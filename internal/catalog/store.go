@@ -273,12 +273,14 @@ func (s *Store) LeaseID(ctx context.Context, serverID string, opts ...clientv3.O
 }
 
 // Revision returns the catalog's newest revision.
-func (s *Store) Revision(ctx context.Context) (int64, error) {
-	if remote := s.etcd.remote(); remote != nil {
+func (s *Store) Revision(ctx context.Context) (int64, error) { return s.etcd.revision(ctx) }
+
+func (e etcd) revision(ctx context.Context) (int64, error) {
+	if remote := e.remote(); remote != nil {
 		return remote.Revision(ctx)
 	}
 	// A linearizable read of any key returns the revision of the whole store.
-	res, err := s.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
+	res, err := e.Get(ctx, schemaKey, clientv3.WithCountOnly())
 	if err != nil {
 		return 0, fmt.Errorf("catalog: read current revision: %w", err)
 	}

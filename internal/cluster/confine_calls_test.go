@@ -139,6 +139,11 @@ func TestCompromisedServer(t *testing.T) {
 		if visible, err := store.Events.List(ctx, 0, catalog.EventFilter{Kind: "volume"}); err != nil || len(visible) != 1 {
 			t.Errorf("the server sees the events %v, %v; want only its own", visible, err)
 		}
+		retried := &argonv1.Event{Kind: "image", ServerId: me}
+		mustSucceed(t, errors.Join(store.Events.Append(ctx, retried), store.Events.Append(ctx, retried)))
+		if all, err := voter.Events.List(ctx, 0, catalog.EventFilter{Kind: "image"}); err != nil || len(all) != 1 {
+			t.Errorf("a retry left the events %v, %v; want one", all, err)
+		}
 	})
 
 	t.Run("other workloads stay private", func(t *testing.T) {

@@ -153,7 +153,8 @@ func describeRequest(e *argonv1.Event, request any) {
 		if e.Audit.InProject = ops.CheckName(catalog.KindProject, b.GetProject()) == nil; e.Audit.InProject {
 			e.Project = record.ProjectKey(b.GetProject())
 		}
-		e.Message = authz.Describe(b) + ", " + e.GetMessage()
+		e.Audit.Details = authz.Describe(b)
+		e.Message = e.GetAudit().GetDetails() + ", " + e.GetMessage()
 	}
 }
 

@@ -156,6 +156,10 @@ func TestAuditNamesPrivilegeChanges(t *testing.T) {
 	if !res.has("wheel") || !res.has("set disabled") || res.has("a long password") {
 		t.Errorf("audit log: %s", res)
 	}
+	w.root.ok("GrantRole", `{"user": "eve", "binding": {"role": %d, "project": "shop"}}`, authz.Editor)
+	if got := w.root.ok("ListEvents", `{"kind": "audit", "limit": 1}`).get("details"); got != "editor in project shop" {
+		t.Errorf("the details of a grant are %q", got)
+	}
 }
 
 func TestAuditEntries(t *testing.T) {

@@ -202,7 +202,7 @@ func (c call) appendEvents(ctx context.Context, req *confinedv1.AppendEventsRequ
 			return nil, err
 		}
 		e.Audit = nil
-		e.ServerId = c.caller // Events.Append assigns the ID, so no event can be overwritten.
+		e.ServerId = c.caller // Events.Append derives the ID from the content, so no event can be overwritten.
 	}
 	if err := c.spend(ctx, req, minWrite*len(events)); err != nil {
 		return nil, err

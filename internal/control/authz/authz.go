@@ -133,20 +133,12 @@ func (r Rights) ReadsEvent(st *catalog.State, e *argonv1.Event) bool {
 	if r.Cluster >= needs {
 		return true
 	}
-	if !IsProjectEvent(e) || r.In(e.GetProject()) < needs {
+	if !catalog.IsProjectEvent(e) || r.In(e.GetProject()) < needs {
 		return false
 	}
 	// A removed project may have had the same name.
 	p := st.ProjectByKey(e.GetProject())
 	return e.GetProject() == "" || p != nil && catalog.EventRevision(e) >= p.GetMeta().GetCreatedRevision()
-}
-
-// IsProjectEvent reports whether the subject of an event belongs to a project.
-func IsProjectEvent(e *argonv1.Event) bool {
-	if e.GetKind() == record.AuditKind {
-		return e.GetAudit().GetInProject()
-	}
-	return catalog.OwnedByProjects(e.GetKind()) || slices.Contains([]string{"instance", "share"}, e.GetKind())
 }
 
 // Describe returns a binding in words, such as "editor in project shop" or "cluster admin".

@@ -92,7 +92,7 @@ func eventFilter(ctx context.Context, p *ops.Parts, kind, name, server string) (
 	rights := ops.RightsOf(ctx, p.View.State())
 	project, named := ops.RequestedProject(ctx)
 	of := catalog.EventFilter{Kind: kind, Name: name, Visible: func(e *argonv1.Event) bool {
-		return rights.ReadsEvent(p.View.State(), e) && (!named || authz.IsProjectEvent(e) && e.GetProject() == project)
+		return rights.ReadsEvent(p.View.State(), e) && (!named || catalog.IsProjectEvent(e) && e.GetProject() == project)
 	}}
 	if kind == record.AuditKind && rights.Highest() < authz.Admin {
 		return of, ops.Errorf(ops.ReasonNotAllowed, "reading the audit log requires the admin role")
