@@ -1,8 +1,10 @@
 package rpc
 
 import (
+	"strings"
 	"testing"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/control/authz"
 )
@@ -19,4 +21,14 @@ func TestConcurrentImportsAreLimited(t *testing.T) {
 	for range 2 { // The first import must release its place.
 		editor.fails("at least one disk", "ImportMachine", `{"machine": {"name": "a"}}`)
 	}
+}
+
+func TestOversizedRecordCannotGrowButCanBeRemoved(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Editor, "default")
+	w.addVolume("db")
+	w.updateVolume("db", func(v *argonv1.Volume) { v.Meta.Labels = map[string]string{"a": strings.Repeat("x", 300<<10)} })
+	const snapshot = `{"volume": "db", "name": "s", "labels": {"a": %q}}`
+	editor.fails("limit 256 KiB", "CreateSnapshot", snapshot, strings.Repeat("x", 1000))
+	editor.ok("RemoveVolume", `{"name": "db"}`)
 }

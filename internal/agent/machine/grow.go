@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -39,7 +40,7 @@ func (hp *hotplug) growDisks(ctx context.Context, m *argonv1.Machine, g *guest, 
 				result.Error = "the hypervisor cannot grow the disk until the machine is restarted"
 			}
 		case err != nil:
-			result.Error = strings.Join(strings.Fields(err.Error()), " ")
+			result.Error = fieldlimit.Truncate(strings.Join(strings.Fields(err.Error()), " "))
 			failed = errors.Join(failed, fmt.Errorf("grow volume %s in the guest: %w", d.GetId(), err))
 		}
 		results = append(results, result)

@@ -1,6 +1,9 @@
 package record
 
-import argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+import (
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
+)
 
 // BeingTaken reports whether a checkpoint is requested or in progress.
 func BeingTaken(c *argonv1.Checkpoint) bool {
@@ -30,7 +33,7 @@ func DesiredFor(c *argonv1.Checkpoint) argonv1.DesiredState {
 // machine m, it also resets the machine's desired state to running. It reports whether it changed
 // m. The argument m may be nil.
 func FailCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, why string) (machineChanged bool) {
-	c.State, c.Reason = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED, why
+	c.State, c.Reason = argonv1.CheckpointState_CHECKPOINT_STATE_FAILED, fieldlimit.Truncate(why)
 	if !ForSuspend(c) || !ToSuspend(m) || m.GetRun().GetResume() != nil {
 		return false
 	}

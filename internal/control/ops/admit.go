@@ -51,6 +51,9 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 			if err := checkHostAccess(st, project, w); err != nil {
 				return err
 			}
+			if err := tenancy.CheckRecordSize(w); err != nil {
+				return Invalidf("%s: %w", Resource{w.Kind, w.New.(record.Named).GetMeta().GetName()}, err)
+			}
 		}
 	}
 	if !admin {
@@ -58,7 +61,7 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 			return Errorf(ReasonTooMany, "project %s: only a cluster admin may publish more than %d ports", project.GetMeta().GetName(), tenancy.MaxPublishedPorts)
 		}
 		if size := tenancy.DefinitionBytes(next); size > tenancy.MaxDefinitionBytes && size > tenancy.DefinitionBytes(st) {
-			return Errorf(ReasonTooMany, "project %s: the definitions of its machines, app instances and secrets would take %s (limit %s)",
+			return Errorf(ReasonTooMany, "project %s: the definitions of its objects would take %s (limit %s)",
 				project.GetMeta().GetName(), humanize.IBytes(size), humanize.IBytes(tenancy.MaxDefinitionBytes))
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
@@ -108,10 +109,11 @@ func (l Leader) perform(ctx context.Context, g *argonv1.App, do step) error {
 		record, failure = do(bounded, cephfs.Subvolume{Client: client, ShareID: g.GetMeta().GetId()})
 	}
 	if failure != nil {
-		if failure.Error() == g.GetSubvolume().GetProblem() {
+		problem := fieldlimit.Truncate(failure.Error())
+		if problem == g.GetSubvolume().GetProblem() {
 			return failure
 		}
-		record = func(s *argonv1.Subvolume) { s.Problem = failure.Error() }
+		record = func(s *argonv1.Subvolume) { s.Problem = problem }
 	}
 	_, err := l.Store.Apps.Update(ctx, g.GetMeta().GetId(), func(g *argonv1.App) error {
 		g.Subvolume.Problem = ""

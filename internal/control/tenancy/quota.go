@@ -10,7 +10,6 @@ import (
 	"strconv"
 
 	"github.com/dustin/go-humanize"
-	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -176,31 +175,4 @@ func CheckQuota(q *argonv1.Quota, before, after Usage) (grows bool, err error) {
 		grows = true
 	}
 	return grows, nil
-}
-
-// MaxDefinitionBytes limits DefinitionBytes for callers who are not cluster admins, so that one project
-// cannot fill the catalog with a few large definitions.
-const MaxDefinitionBytes = 64 << 20
-
-// DefinitionBytes estimates the catalog space of the selected project's machines, apps and secrets.
-// Every instance of an app stores a copy of the template.
-func DefinitionBytes(st *catalog.State) (total uint64) {
-	const recordOverhead = 1 << 10 // The metadata, assignment and status.
-	for m := range st.Machines.InProject() {
-		if m.GetInstanceOf() == nil {
-			total += uint64(proto.Size(m.GetSpec())) + recordOverhead
-		}
-	}
-	for g := range st.Apps.InProject() {
-		size := proto.Size(g.GetSpec())
-		for _, r := range g.GetHistory() { // A rollback can restore an earlier template.
-			size = max(size, proto.Size(r.GetSpec()))
-		}
-		instances, _ := instanceCounts(st, g.GetSpec())
-		total += (instances + 1 + uint64(len(g.GetHistory()))) * uint64(size+recordOverhead)
-	}
-	for s := range st.Secrets.InProject() {
-		total += uint64(proto.Size(s))
-	}
-	return total
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -57,7 +58,7 @@ func MoveReady(v *argonv1.Volume) bool {
 // RestartMove discards the target of a failed attempt.
 func RestartMove(v *argonv1.Volume, problem string, now time.Time) {
 	discardData(v, v.GetMove().GetStore(), "the move was interrupted", now)
-	v.Move.Attempt, v.Move.Problem = 0, problem
+	v.Move.Attempt, v.Move.Problem = 0, fieldlimit.Truncate(problem)
 }
 
 // CancelMove ends a volume's move and discards the target.

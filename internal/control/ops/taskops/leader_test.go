@@ -113,3 +113,18 @@ func TestReadable(t *testing.T) {
 		}
 	}
 }
+
+func TestRunningTasksAreLimitedPerProject(t *testing.T) {
+	task := func(project string) *argonv1.Task {
+		return &argonv1.Task{Meta: &argonv1.Meta{Project: project}, InProject: true, State: running, SubjectId: "other"}
+	}
+	st := catalog.NewState()
+	for i := range maxRunning {
+		st.Tasks.Put(fmt.Sprint(i), task("shop"))
+	}
+	for project, want := range map[string]int{"shop": 0, "lab": 1} {
+		if got := len(startedTasks(st, task(project), nil)); got != want {
+			t.Errorf("project %s starts %d tasks, want %d", project, got, want)
+		}
+	}
+}

@@ -22,6 +22,9 @@ import (
 // operations run without a task.
 const maxWriters = 512
 
+// maxRunning is the number of running tasks from which a project's background work gets no further tasks.
+const maxRunning = 1000
+
 // Recorder writes the tasks that start on this server, and runs its uploads. It writes in the
 // background, so a catalog failure never fails or delays an operation. It is safe for concurrent use.
 type Recorder struct {
@@ -169,6 +172,9 @@ func (c *detachedCall) create(ctx context.Context, t *argonv1.Task) {
 
 // startedTasks returns a task for each object on which a call has started new work.
 func startedTasks(st *catalog.State, draft *argonv1.Task, response any) (tasks []*argonv1.Task) {
+	if countRunning(st, ownerOf(draft)) >= maxRunning {
+		return nil
+	}
 	begin := operations[draft.GetProcedure()].begin
 	for _, subject := range subjectsOf(response) {
 		t := proto.CloneOf(draft)
@@ -189,4 +195,13 @@ func isTracked(st *catalog.State, t *argonv1.Task) bool {
 		}
 	}
 	return false
+}
+
+func countRunning(st *catalog.State, owner string) (n int) {
+	for t := range st.Tasks.Values() {
+		if t.GetState() == running && ownerOf(t) == owner {
+			n++
+		}
+	}
+	return n
 }

@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 )
 
@@ -56,7 +57,7 @@ func (c clusterStatus) summarize() *argonv1.StoreStatus {
 		message, _, _ := strings.Cut(check.Summary.Message, ": ") // Counters follow, which change constantly.
 		messages = append(messages, message)
 	}
-	status.Detail = strings.Join(messages, "; ")
+	status.Detail = fieldlimit.Truncate(strings.Join(messages, "; "))
 	for _, state := range c.Pgmap.States {
 		if !strings.Contains(state.Name, "active") || strings.Contains(state.Name, "degraded") || strings.Contains(state.Name, "undersized") {
 			status.RedundancyReduced = true

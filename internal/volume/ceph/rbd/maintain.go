@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -54,7 +55,7 @@ func (s *Store) Maintain(ctx context.Context, v *argonv1.Volume, i *argonv1.RbdI
 	err := s.execute(ctx, task, v, i)
 	if err != nil {
 		err = fmt.Errorf("%s RBD image in store %s: %w", task, i.GetStore(), err)
-		if problem = err.Error(); problem == i.GetProblem() || ctx.Err() != nil {
+		if problem = fieldlimit.Truncate(err.Error()); problem == i.GetProblem() || ctx.Err() != nil {
 			return err
 		}
 	}

@@ -1,0 +1,32 @@
+package tenancy
+
+import (
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/image/seed"
+)
+
+func TestEveryProjectKindTakesCatalogSpace(t *testing.T) {
+	meta := &argonv1.Meta{Name: "a", Labels: map[string]string{"a": strings.Repeat("x", 1000)}}
+	sizes := map[string]uint64{}
+	for _, r := range []catalog.Record{
+		&argonv1.Machine{Meta: meta, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{ContentId: "c"}}},
+		&argonv1.App{Meta: meta}, &argonv1.Volume{Meta: meta}, &argonv1.Checkpoint{Meta: meta},
+		&argonv1.Image{Meta: meta}, &argonv1.Secret{Meta: meta}, &argonv1.Network{Meta: meta},
+		&argonv1.FloatingIP{Meta: meta}, &argonv1.FirewallRule{Meta: meta},
+	} {
+		st, writes := new(catalog.Txn).Create(r).Preview(catalog.NewState())
+		sizes[writes[0].Kind] = DefinitionBytes(st)
+	}
+	for _, kind := range catalog.NamedKinds() {
+		if catalog.OwnedByProjects(kind) && sizes[kind] < 2000 {
+			t.Errorf("a %s with labels counts as %d bytes", kind, sizes[kind])
+		}
+	}
+	if sizes[catalog.KindMachine] < seed.MaxBytes {
+		t.Error("cloud-init data does not count")
+	}
+}
