@@ -47,7 +47,10 @@ func (k *creator) bundle(mounts *mounts, files []container.Mount, ns *os.File) (
 		}
 	}
 	if k.ownsNetwork {
-		b.Linux.Namespaces[slices.IndexFunc(b.Linux.Namespaces, isUserNamespace)].Path = ns.Name()
+		if err := mountUserNamespace(ns); err != nil {
+			return nil, err
+		}
+		b.Linux.Namespaces[slices.IndexFunc(b.Linux.Namespaces, isUserNamespace)].Path = userNamespaceFile
 	}
 	if k.spec.FileServer {
 		if b.Linux.Devices, err = mounts.devices(); err != nil {

@@ -9,9 +9,12 @@ import (
 
 	"github.com/argon-cluster/argon/internal/app/container/disk"
 	"github.com/argon-cluster/argon/internal/app/container/runc"
+	"github.com/argon-cluster/argon/internal/host/filetree"
 )
 
 // This file mounts a container's root file system, and ID-maps host files to the container's users.
+
+const userNamespaceFile = runc.Dir + "/userns"
 
 // openUserNamespace returns a user namespace for ID-mapped mounts, which make host files appear to
 // be owned by the container's users. A container that owns its network also joins that namespace.
@@ -28,7 +31,19 @@ func (k *creator) openUserNamespace() (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("get the owner of the network namespace: %w", err)
 	}
-	return os.NewFile(uintptr(fd), fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), fd)), nil
+	return os.NewFile(uintptr(fd), "user namespace"), nil
+}
+
+// mountUserNamespace makes a user namespace available to runc at userNamespaceFile. A path in /proc
+// would not work: runc 1.1.15 takes any path under /proc/PID for the namespace of that process.
+func mountUserNamespace(ns *os.File) error {
+	if err := os.WriteFile(userNamespaceFile, nil, 0o600); err != nil {
+		return fmt.Errorf("create the mount point of the user namespace: %w", err)
+	}
+	if err := unix.Mount(filetree.PathOf(ns), userNamespaceFile, "", unix.MS_BIND, ""); err != nil {
+		return fmt.Errorf("mount the user namespace: %w", err)
+	}
+	return nil
 }
 
 // errNotMapped indicates that a file system does not support ID-mapped mounts.
