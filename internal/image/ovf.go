@@ -84,7 +84,11 @@ const (
 	ovfEthernet = 10
 	ovfDrive    = 17
 	ovfOtherBus = 20
+	// ovfLogicalDisk is the type that OVF 2 uses for a disk in a StorageItem.
+	ovfLogicalDisk = 31
 )
+
+func (i ovfItem) isDisk() bool { return i.Type == ovfDrive || i.Type == ovfLogicalDisk }
 
 func parseOVF(text []byte, files map[string]section, f io.ReaderAt) (*ovaContents, error) {
 	var e envelope
@@ -161,7 +165,7 @@ func drives(items []ovfItem) (hosts []string, first ovfItem) {
 	var controllers []ovfItem
 	types := map[int]int{}
 	for i, item := range items {
-		if item.Type != ovfDrive && item.Type != ovfEthernet {
+		if !item.isDisk() && item.Type != ovfEthernet {
 			controllers = append(controllers, item)
 			if _, known := types[item.Type]; !known {
 				types[item.Type] = i
@@ -173,9 +177,9 @@ func drives(items []ovfItem) (hosts []string, first ovfItem) {
 	})
 	var places []place
 	for _, item := range items {
-		if item.Type == ovfDrive {
+		if item.isDisk() {
 			at := slices.IndexFunc(controllers, func(c ovfItem) bool { return item.Parent != "" && c.ID == item.Parent })
-			places = append(places, place{at, number(item.OnParent), item.Host})
+			places = append(places, place{at, number(item.OnParent), strings.TrimSpace(item.Host)})
 		}
 	}
 	slices.SortStableFunc(places, func(a, b place) int {

@@ -111,3 +111,18 @@ func TestOVFLimitsHardwareItems(t *testing.T) {
 		t.Errorf("got %v, want an error about the number of hardware items", err)
 	}
 }
+
+func TestOVFOrdersLogicalDisks(t *testing.T) {
+	const text = `<Envelope><DiskSection>
+<Disk diskId="data" capacity="1048576"/><Disk diskId="boot" capacity="2097152"/>
+</DiskSection><VirtualSystem><VirtualHardwareSection>
+<StorageItem><AddressOnParent>1</AddressOnParent><HostResource>ovf:/disk/data</HostResource>
+  <ResourceType>31</ResourceType></StorageItem>
+<StorageItem><AddressOnParent>0</AddressOnParent><HostResource>ovf:/disk/boot</HostResource>
+  <ResourceType>31</ResourceType></StorageItem>
+</VirtualHardwareSection></VirtualSystem></Envelope>`
+	d, err := parseOVF([]byte(text), nil, nil)
+	if err != nil || len(d.disks) != 2 || d.disks[0].virtual != 2*mib {
+		t.Errorf("got %+v, %v; want the disk at address 0 first", d, err)
+	}
+}
