@@ -147,7 +147,10 @@ func prepareVolume(dir string) error {
 		return err
 	}
 	staged := export + ".new"
-	if err := errors.Join(os.MkdirAll(staged, 0o700), os.Chmod(staged, 0o777), os.Chmod(dir, 0o711)); err != nil {
+	if err := claimDir(staged); err != nil {
+		return fmt.Errorf("create the exported directory: %w", err)
+	}
+	if err := errors.Join(os.Chmod(staged, 0o777), os.Chmod(dir, 0o711)); err != nil {
 		return fmt.Errorf("create the exported directory: %w", err)
 	}
 	return os.Rename(staged, export)

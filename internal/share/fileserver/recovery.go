@@ -53,8 +53,11 @@ func (r recovery) forgetPlacement() error {
 // open opens the saved recovery records. It converts the layout of earlier versions, which kept
 // Ganesha's directories and a reserve of free space on the volume.
 func (r recovery) open() (*recordFile, error) {
-	if err := os.MkdirAll(r.dir, 0o700); err != nil {
+	if err := claimDir(r.dir); err != nil {
 		return nil, fmt.Errorf("create the recovery directory: %w", err)
+	}
+	if err := removeSpecialFiles(r.dir); err != nil {
+		return nil, fmt.Errorf("clean the recovery directory: %w", err)
 	}
 	_ = os.Truncate(filepath.Join(r.dir, "reserve"), 0) // The file rarely exists.
 	saved, err := openRecordFile(filepath.Join(r.dir, "records"))

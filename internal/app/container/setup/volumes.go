@@ -74,7 +74,11 @@ func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) 
 	if err != nil {
 		return err
 	}
+	var flags uint64
 	if about.Mode()&(os.ModeSocket|os.ModeDevice) != 0 {
+		if k.spec.FileServer { // A file server runs as the host's root user. NFS clients resolve symlinks themselves.
+			flags = unix.MOUNT_ATTR_NOSYMFOLLOW
+		}
 		source = at + ".disk"
 		d, err := k.mountVolume(m, source)
 		if err != nil {
@@ -96,9 +100,8 @@ func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) 
 	if err != nil {
 		return err
 	}
-	var flags uint64
 	if m.ReadOnly {
-		flags = unix.MOUNT_ATTR_RDONLY
+		flags |= unix.MOUNT_ATTR_RDONLY
 	}
 	if err = bind(source, at, flags, ns); errors.Is(err, errNotMapped) {
 		err = bind(source, at, flags, nil)
