@@ -47,6 +47,9 @@ func (r *Repository) Get(ctx context.Context, id string) (*argonv1.Backup, error
 	}
 	b := &argonv1.Backup{}
 	data, err := r.load(ctx, manifestName(id), maxManifestSize, nil)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = r.missingManifestError(ctx, id)
+	}
 	if err == nil && (proto.Unmarshal(data, b) != nil || b.GetId() != id) {
 		err = damagedf("invalid manifest")
 	}
@@ -62,7 +65,7 @@ func (r *Repository) Get(ctx context.Context, id string) (*argonv1.Backup, error
 }
 
 // List returns all backups in the order of their times, and the IDs of those whose manifests are
-// damaged. The caller must not modify the manifests.
+// damaged or missing. The caller must not modify the manifests.
 func (r *Repository) List(ctx context.Context) (backups []*argonv1.Backup, unreadable []string, err error) {
 	ids, err := r.backupIDs(ctx)
 	if err != nil {
@@ -96,7 +99,8 @@ func (r *Repository) List(ctx context.Context) (backups []*argonv1.Backup, unrea
 	return backups, unreadable, nil
 }
 
-// backupIDs returns the sorted IDs of all backups, and drops removed backups from the cache.
+// backupIDs returns the sorted IDs of all backups, including those whose manifests are missing. It drops
+// the manifests that are no longer listed from the cache.
 func (r *Repository) backupIDs(ctx context.Context) (ids []string, err error) {
 	objects, err := r.objects(ctx, backupsDir)
 	if err != nil {
@@ -113,13 +117,19 @@ func (r *Repository) backupIDs(ctx context.Context) (ids []string, err error) {
 			r.manifests.Delete(id)
 		}
 	}
-	return ids, nil
+	in, err := r.readInventory(ctx)
+	ids = append(ids, in.expected()...)
+	slices.Sort(ids)
+	return slices.Compact(ids), err
 }
 
 // Remove deletes a backup's manifest. Its chunks remain until the next Prune.
 func (r *Repository) Remove(ctx context.Context, id string) error {
 	if !ValidID(id) {
 		return fmt.Errorf("backup %.40q: %w", id, fs.ErrNotExist)
+	}
+	if err := r.recordRemoval(ctx, id); err != nil {
+		return fmt.Errorf("remove backup %s: %w", id, err)
 	}
 	if err := r.backend.Delete(ctx, manifestName(id)); err != nil {
 		return fmt.Errorf("remove backup %s: %w", id, err)
@@ -129,7 +139,7 @@ func (r *Repository) Remove(ctx context.Context, id string) error {
 
 // removed reports whether a backup is known not to exist.
 func (r *Repository) removed(ctx context.Context, id string) bool {
-	_, err := r.backend.Stat(ctx, manifestName(id))
+	_, err := r.Get(ctx, id)
 	return errors.Is(err, fs.ErrNotExist)
 }
 

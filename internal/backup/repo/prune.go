@@ -64,7 +64,7 @@ type PruneResult struct {
 }
 
 // Prune removes backups and deletes the chunks that no backup uses. It deletes no chunk while any
-// backup's manifest or index is unreadable.
+// backup's manifest or index is missing or unreadable.
 func (r *Repository) Prune(ctx context.Context, o PruneOptions) (PruneResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, pruneTimeout)
 	defer cancel()
@@ -105,6 +105,9 @@ func (p *pruner) run(ctx context.Context) error {
 		p.result.FreedBytes, p.result.StoredBytes = size, p.result.StoredBytes-size
 	}
 	if err != nil || p.options.DryRun {
+		return err
+	}
+	if err := p.completeInventory(ctx); err != nil {
 		return err
 	}
 	list, err := p.publish(ctx, &unused)
@@ -175,7 +178,7 @@ func (p *pruner) mark(ctx context.Context) error {
 			p.scanned[id] = true
 		case p.removed(ctx, id):
 		case errors.Is(err, ErrDamaged):
-			return fmt.Errorf("no chunk can be deleted until backup %s is removed: %w", id, err)
+			return fmt.Errorf("no chunk can be deleted until backup %s is repaired or removed: %w", id, err)
 		default:
 			return err
 		}
@@ -302,5 +305,5 @@ func (p *pruner) deleteLeftovers(ctx context.Context, now time.Time) error {
 		}
 	}
 	p.reserve(ctx)
-	return nil
+	return p.trimInventory(ctx, now)
 }

@@ -1,11 +1,12 @@
 // Package repo implements the backup repository: encrypted, deduplicated chunks, their indexes, and
 // the manifests of backups. docs/reference/backup-format.md specifies the format and the protocol.
 //
-// The package upholds two invariants:
+// The package upholds three invariants:
 //
 //   - B1. A restore needs only the repository and its key.
 //   - B2. A listed backup is complete. Pruning never removes a chunk that a finished or running backup
 //     uses.
+//   - B3. The absence of a manifest is never the only evidence for deleting a chunk.
 //
 // Any number of clusters may use a repository at once. No operation takes a lock or overwrites an
 // object. Snapshots, the catalog and scheduling do not belong here.
@@ -74,10 +75,15 @@ func Create(ctx context.Context, b backend.Backend, key Key) (*Repository, error
 		return nil, fmt.Errorf("create repository: %w", err)
 	}
 	r, err := Open(ctx, b, key) // Another cluster may have created the repository first.
-	if err == nil {
-		r.reserve(ctx)
+	if err != nil {
+		return nil, err
 	}
-	return r, err
+	// A location that already has chunks may be an incomplete copy of a repository.
+	if b.List(ctx, chunksDir, func(backend.Object) error { return fs.ErrExist }) == nil {
+		_ = b.Put(ctx, inventoryMarker, nil) // After a failure, the first prune creates the marker.
+	}
+	r.reserve(ctx)
+	return r, nil
 }
 
 // Open opens a repository. If it succeeds, the Repository owns the backend.

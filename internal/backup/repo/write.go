@@ -318,6 +318,7 @@ func (w *Writer) Commit(ctx context.Context, b *argonv1.Backup, definition *argo
 	if err != nil {
 		return fmt.Errorf("store the manifest: %w", err)
 	}
+	_ = w.repo.backend.Put(ctx, entryName(b.Id), nil) // The backup is complete, and a prune adds a missing entry.
 	return nil
 }
 

@@ -111,7 +111,7 @@ func (r *repository) matching(ctx context.Context, name, policy string) (list []
 	}
 	all, unreadable, err := r.List(ctx)
 	for _, id := range unreadable {
-		warn(r.sess, []string{"the manifest of backup " + id + " is damaged"})
+		warn(r.sess, []string{"the manifest of backup " + id + " is damaged or missing"})
 	}
 	for _, b := range all {
 		switch s := b.GetSubject(); {

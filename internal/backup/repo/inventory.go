@@ -1,0 +1,123 @@
+package repo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"strings"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/backup/backend"
+)
+
+// The inventory tells a removed backup from one whose manifest is missing (B3). It consists of empty
+// objects: an entry for each backup, and a tombstone for each recently removed backup.
+const (
+	inventoryDir    = "inventory"
+	tombstoneSuffix = ".removed"
+	// inventoryMarker tells an empty inventory from a missing one.
+	inventoryMarker = inventoryDir + "/complete"
+)
+
+func entryName(id string) string { return inventoryDir + "/" + id }
+
+func tombstoneName(id string) string { return entryName(id) + tombstoneSuffix }
+
+// inventory holds the modification time of each object in the inventory, by name.
+type inventory map[string]time.Time
+
+func (r *Repository) readInventory(ctx context.Context) (inventory, error) {
+	objects, err := r.objects(ctx, inventoryDir)
+	in := inventory{}
+	for _, o := range objects {
+		in[o.Name] = o.Modified
+	}
+	return in, err
+}
+
+func (in inventory) has(name string) bool {
+	_, ok := in[name]
+	return ok
+}
+
+// expected returns the IDs of the backups that have an entry and no tombstone.
+func (in inventory) expected() (ids []string) {
+	for name := range in {
+		if id := strings.TrimPrefix(name, inventoryDir+"/"); ValidID(id) && !in.has(tombstoneName(id)) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// missingManifestError returns fs.ErrNotExist if a backup without a manifest was removed or never
+// existed, and ErrDamaged if the backup should exist.
+func (r *Repository) missingManifestError(ctx context.Context, id string) error {
+	if _, err := r.backend.Stat(ctx, entryName(id)); err != nil {
+		return err
+	}
+	_, err := r.backend.Stat(ctx, tombstoneName(id))
+	if errors.Is(err, fs.ErrNotExist) {
+		return damagedf("the manifest is missing")
+	}
+	return cmp.Or(err, fs.ErrNotExist)
+}
+
+// recordRemoval writes a backup's tombstone. On a full target, it deletes the backup's entry instead.
+func (r *Repository) recordRemoval(ctx context.Context, id string) error {
+	err := r.backend.Put(ctx, tombstoneName(id), nil)
+	if errors.Is(err, backend.ErrFull) {
+		return r.backend.Delete(ctx, entryName(id))
+	}
+	return err
+}
+
+// completeInventory adds the missing entries of the scanned backups. It returns an error if the inventory
+// itself was missing, because manifests could then be missing unnoticed.
+func (p *pruner) completeInventory(ctx context.Context) error {
+	in, err := p.readInventory(ctx)
+	if err != nil {
+		return err
+	}
+	for id := range p.scanned {
+		if in.has(entryName(id)) {
+			continue
+		}
+		if err := p.backend.Put(ctx, entryName(id), nil); err != nil && !errors.Is(err, backend.ErrFull) {
+			return fmt.Errorf("add backup %s to the inventory: %w", id, err)
+		}
+	}
+	if in.has(inventoryMarker) {
+		return nil
+	}
+	if len(p.scanned)+len(in) == 0 && p.result.StoredBytes > 0 {
+		return damagedf("the repository has chunks, but neither manifests nor an inventory")
+	}
+	if err := p.backend.Put(ctx, inventoryMarker, nil); err != nil {
+		return fmt.Errorf("create the inventory: %w", err)
+	}
+	return errors.New("created the repository's missing inventory, and deleted no chunk: " +
+		"check that all backups are listed, and prune again")
+}
+
+// trimInventory deletes the entries and tombstones of the backups that were removed long ago.
+func (p *pruner) trimInventory(ctx context.Context, now time.Time) error {
+	in, err := p.readInventory(ctx)
+	if err != nil {
+		return err
+	}
+	for name, modified := range in {
+		entry, isTombstone := strings.CutSuffix(name, tombstoneSuffix)
+		if !isTombstone || now.Sub(modified) < leftoverAge {
+			continue
+		}
+		for _, object := range []string{entry, name} { // An entry must not outlive its tombstone.
+			if err := p.backend.Delete(ctx, object); err != nil {
+				return fmt.Errorf("trim the inventory: %w", err)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,66 @@
+package repo
+
+import (
+	"math"
+	"strings"
+	"testing"
+)
+
+// hide deletes the objects whose names have one of the prefixes, until reveal is called.
+func hide(t *testing.T, r *Repository, prefixes ...string) (reveal func()) {
+	hidden := map[string][]byte{}
+	for _, prefix := range prefixes {
+		dir, _, _ := strings.Cut(prefix, "/")
+		objects, err := r.objects(t.Context(), dir)
+		check(t, err)
+		for _, o := range objects {
+			if strings.HasPrefix(o.Name, prefix) {
+				hidden[o.Name] = must(r.backend.Get(t.Context(), o.Name, math.MaxInt, nil))
+				check(t, r.backend.Delete(t.Context(), o.Name))
+			}
+		}
+	}
+	return func() {
+		for name, data := range hidden {
+			check(t, r.backend.Put(t.Context(), name, data))
+		}
+	}
+}
+
+func TestPruneSparesMissingBackups(t *testing.T) {
+	id, data := newID(), []byte("data")
+	for name, missing := range map[string][]string{
+		"all manifests":               {backupsDir},
+		"one manifest":                {manifestName(id)},
+		"all manifests and inventory": {backupsDir, "inventory"},
+		"one manifest and inventory":  {manifestName(id), "inventory"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r, _ := newRepository(t)
+			incremental(t, r, nil, []byte("other"))
+			b := must(backUp(t.Context(), r, id, WriteOptions{}, sourceOf(data)))
+			reveal := hide(t, r, missing...)
+			if _, err := r.Prune(t.Context(), PruneOptions{}); err == nil {
+				t.Error("the prune reported no problem")
+			}
+			reveal()
+			must(r.Prune(t.Context(), PruneOptions{}))
+			expectContent(t, r, b, data)
+		})
+	}
+}
+
+// A repository from before the inventory gets one from its first prune.
+func TestMissingBackupIsDamagedUntilRemoved(t *testing.T) {
+	r, _ := newRepository(t)
+	id := incremental(t, r, nil, []byte("data")).GetId()
+	hide(t, r, "inventory")
+	_, _ = r.Prune(t.Context(), PruneOptions{})
+	hide(t, r, backupsDir)
+	if _, unreadable, _ := r.List(t.Context()); len(unreadable) != 1 || verify(t, r).Damaged[id] == nil {
+		t.Error("a listing or a verification ignores the missing manifest")
+	}
+	if result := must(r.Prune(t.Context(), PruneOptions{Remove: []string{id}})); result.StoredBytes != 0 {
+		t.Errorf("%d bytes remain after the backup was removed", result.StoredBytes)
+	}
+}
