@@ -124,9 +124,9 @@ func primary(was, is, next *argonv1.Volume) {
 			Requested: max(was.GetScrub().GetRequested(), s.Finished), Finished: s.Finished, FinishedAt: s.FinishedAt,
 			Regions: s.Regions, Repaired: s.Repaired, Unresolved: s.Unresolved,
 		}
-		if is.GetHistoryId() == next.GetGeneration() {
-			next.HistoryId = is.GetHistoryId()
-		}
+	}
+	if is.GetHistoryId() == next.GetGeneration() {
+		next.HistoryId = is.GetHistoryId()
 	}
 	for _, r := range next.GetReplicas() {
 		if to := replica(is, r.GetId()); !record.BeingRemoved(r) && (to.GetState() == inSync || to.GetState() == outOfSync) {

@@ -134,8 +134,10 @@ func anyRemains(v *argonv1.Volume, members []Member) bool {
 	})
 }
 
-// fact is one event in the resync of an out-of-sync replica.
+// fact is one event in a scrub, or in the resync of an out-of-sync replica.
 type fact struct {
+	// repairing is set if a scrub has begun to repair a region.
+	repairing bool
 	// The emptied field is the ID of a replica that has lost all of its data and snapshots.
 	emptied uint32
 	// reached is the ID of a replica that now has a complete, flushed copy of the snapshot whose ID
@@ -186,6 +188,9 @@ func applyUpdates(v *argonv1.Volume, p Proposal, now time.Time) {
 }
 
 func applyFact(v *argonv1.Volume, f fact) {
+	if f.repairing { // The scrub may be interrupted before it records its result.
+		v.HistoryId = v.GetGeneration()
+	}
 	if r := outOfSyncReplica(v, f.emptied); r != nil {
 		r.EqualBefore, r.CopiedTo, r.CopiedBase, r.Based = 0, 0, 0, false
 	}

@@ -337,6 +337,7 @@ func (c *Core) repair(off, n int64, good, bad []uint32) {
 	}
 	o.read = func(o *op) { c.repairRead(o, bad, view) }
 	c.scrub.repairing++
+	c.record(fact{repairing: true})
 	o.then = func(o *op) {
 		c.scrub.repairing--
 		switch {

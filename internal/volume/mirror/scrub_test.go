@@ -141,3 +141,17 @@ func TestRepairingIsThin(t *testing.T) {
 		t.Errorf("repaired with %v, want WriteThin", repaired)
 	}
 }
+
+func TestUnfinishedScrubRecordsRepair(t *testing.T) {
+	v := testVolume(inSyncState)
+	c := servingCore(t, v)
+	v = proto.CloneOf(v)
+	for _, e := range c.event(0, func() { c.repair(0, c.cfg.Grain, []uint32{1}, nil) }) {
+		if e.Propose != nil {
+			applyUpdates(v, *e.Propose, time.Time{})
+		}
+	}
+	if v.GetHistoryId() == 0 {
+		t.Error("the history ID is unchanged, so the next backup could inherit the corrupt data")
+	}
+}
