@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -141,9 +142,11 @@ func readIfDifferent(from, other *gateway, r volume.Range) ([]byte, error) {
 // Snapshot reads a snapshot for an export. It implements stream.Snapshot.
 type Snapshot struct {
 	data *gateway
-	// base serves the earlier snapshot of an incremental export, and is otherwise nil.
-	base   *gateway
-	ranges []volume.Range
+	// openBase returns the gateway to the earlier snapshot of an incremental export, and is otherwise nil.
+	// Its first call sets base.
+	openBase func() (*gateway, error)
+	base     *gateway
+	ranges   []volume.Range
 }
 
 // OpenSnapshot opens a snapshot of v until ctx is done. If base is not nil, Snapshot.Changed reports the
@@ -159,7 +162,11 @@ func (s *Store) OpenSnapshot(ctx context.Context, v *argonv1.Volume, snapshot, b
 	}
 	if base == nil {
 		opened.ranges, err = i.changes(ctx, "")
-	} else if opened.base, err = openGateway(ctx, s.Dir, i.at(base.GetGeneration())); err == nil {
+	} else {
+		opened.openBase = sync.OnceValues(func() (_ *gateway, err error) {
+			opened.base, err = openGateway(ctx, s.Dir, i.at(base.GetGeneration()))
+			return opened.base, err
+		})
 		opened.ranges, err = i.changes(ctx, i.at(base.GetGeneration()).snapshot)
 	}
 	if err != nil {
@@ -171,8 +178,8 @@ func (s *Store) OpenSnapshot(ctx context.Context, v *argonv1.Volume, snapshot, b
 // ReadAt implements stream.Snapshot.
 func (s *Snapshot) ReadAt(p []byte, off int64) error { return s.data.read(p, off) }
 
-// Written returns the ranges that were written since the base, or that have data if there is no base.
-// Unlike Changed, it reads no data.
+// Written returns the ranges that were written since the base snapshot. Without a base snapshot, it
+// returns the allocated ranges. Unlike Changed, Written reads no data.
 func (s *Snapshot) Written() []volume.Range { return s.ranges }
 
 // Changed implements stream.Snapshot for the base that was given to OpenSnapshot. It omits ranges
@@ -182,8 +189,12 @@ func (s *Snapshot) Changed(_ uint64, off, n, grain int64, bits []byte) error {
 		if !volume.Overlaps(s.ranges, chunk) {
 			continue
 		}
-		if s.base != nil {
-			data, err := readIfDifferent(s.data, s.base, chunk)
+		if s.openBase != nil {
+			base, err := s.openBase()
+			if err != nil {
+				return err
+			}
+			data, err := readIfDifferent(s.data, base, chunk)
 			if err != nil {
 				return err
 			}
