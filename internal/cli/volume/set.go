@@ -68,11 +68,9 @@ from the volume.`,
 		}
 		proto.Merge(want, &argonv1.Storage{ServerLabels: requested.GetServerLabels()})
 		req := &argonv1.SetVolumeRequest{Name: args[0], Storage: want, Replicas: replicas, DeletionProtection: cliflag.ProtectionChange(cmd), Revision: v.GetMeta().GetRevision()}
-		if allowDamage {
-			req.AllowDamage = true
-			if !slices.ContainsFunc([]string{"class", "only-on", "remove-only-on"}, cmd.Flags().Changed) {
-				req.Storage, req.Revision = nil, 0 // The restore's progress keeps changing the record.
-			}
+		req.AllowDamage = allowDamage
+		if !slices.ContainsFunc([]string{"class", "only-on", "remove-only-on"}, cmd.Flags().Changed) {
+			req.Storage, req.Revision = nil, 0 // Only the storage settings depend on the record that was read.
 		}
 		if req.Labels, req.RemoveLabels, err = labels.Read(cmd); err != nil {
 			return err
