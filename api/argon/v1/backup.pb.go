@@ -810,8 +810,12 @@ type Backup struct {
 	// The end of the Object Lock retention period of everything that the backup needs.
 	LockedUntil *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=locked_until,json=lockedUntil,proto3" json:"locked_until,omitempty"`
 	// The backup holds data of several projects, so only a cluster admin may access it.
-	AdminOnly     bool   `protobuf:"varint,16,opt,name=admin_only,json=adminOnly,proto3" json:"admin_only,omitempty"`
-	Comment       string `protobuf:"bytes,17,opt,name=comment,proto3" json:"comment,omitempty"`
+	AdminOnly bool   `protobuf:"varint,16,opt,name=admin_only,json=adminOnly,proto3" json:"admin_only,omitempty"`
+	Comment   string `protobuf:"bytes,17,opt,name=comment,proto3" json:"comment,omitempty"`
+	// The IDs of the subject and of the policy, which distinguish them from others of the same name. Both
+	// are empty in the backups of earlier versions.
+	SubjectId     string `protobuf:"bytes,18,opt,name=subject_id,json=subjectId,proto3" json:"subject_id,omitempty"`
+	PolicyId      string `protobuf:"bytes,19,opt,name=policy_id,json=policyId,proto3" json:"policy_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -965,6 +969,20 @@ func (x *Backup) GetComment() string {
 	return ""
 }
 
+func (x *Backup) GetSubjectId() string {
+	if x != nil {
+		return x.SubjectId
+	}
+	return ""
+}
+
+func (x *Backup) GetPolicyId() string {
+	if x != nil {
+		return x.PolicyId
+	}
+	return ""
+}
+
 // BackupItem is one volume, image or file tree in a backup.
 type BackupItem struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1105,8 +1123,11 @@ type BackupJob struct {
 	// Identifies the subject's definition at the time of the snapshots. A later attempt reuses the
 	// snapshots only if the definition is still the same.
 	DefinitionVersion string `protobuf:"bytes,31,opt,name=definition_version,json=definitionVersion,proto3" json:"definition_version,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// For a backup: the IDs of the subject and of the policy when the job was created.
+	SubjectId     string `protobuf:"bytes,32,opt,name=subject_id,json=subjectId,proto3" json:"subject_id,omitempty"`
+	PolicyId      string `protobuf:"bytes,33,opt,name=policy_id,json=policyId,proto3" json:"policy_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BackupJob) Reset() {
@@ -1356,6 +1377,20 @@ func (x *BackupJob) GetDefinitionVersion() string {
 	return ""
 }
 
+func (x *BackupJob) GetSubjectId() string {
+	if x != nil {
+		return x.SubjectId
+	}
+	return ""
+}
+
+func (x *BackupJob) GetPolicyId() string {
+	if x != nil {
+		return x.PolicyId
+	}
+	return ""
+}
+
 // BackupJobEntry is one backup on which a job works.
 type BackupJobEntry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1365,8 +1400,11 @@ type BackupJobEntry struct {
 	// The time of the backup, which gives the age of the restored data.
 	Time *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
 	// The subject has been created or replaced. In a live restore, its data may still be arriving.
-	Restored      bool   `protobuf:"varint,4,opt,name=restored,proto3" json:"restored,omitempty"`
-	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	Restored bool   `protobuf:"varint,4,opt,name=restored,proto3" json:"restored,omitempty"`
+	Error    string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// The ID of the object that the restore may replace. Once the entry is restored, it is the ID of the
+	// restored workload.
+	DestinationId string `protobuf:"bytes,6,opt,name=destination_id,json=destinationId,proto3" json:"destination_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1432,6 +1470,13 @@ func (x *BackupJobEntry) GetRestored() bool {
 func (x *BackupJobEntry) GetError() string {
 	if x != nil {
 		return x.Error
+	}
+	return ""
+}
+
+func (x *BackupJobEntry) GetDestinationId() string {
+	if x != nil {
+		return x.DestinationId
 	}
 	return ""
 }
@@ -1612,7 +1657,7 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\rBackupSubject\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
-	"\aproject\x18\x03 \x01(\tR\aproject\"\xa0\x05\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\"\xdc\x05\n" +
 	"\x06Backup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x121\n" +
 	"\asubject\x18\x02 \x01(\v2\x17.argon.v1.BackupSubjectR\asubject\x12\x1d\n" +
@@ -1637,7 +1682,10 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\flocked_until\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\vlockedUntil\x12\x1d\n" +
 	"\n" +
 	"admin_only\x18\x10 \x01(\bR\tadminOnly\x12\x18\n" +
-	"\acomment\x18\x11 \x01(\tR\acomment\"\xda\x01\n" +
+	"\acomment\x18\x11 \x01(\tR\acomment\x12\x1d\n" +
+	"\n" +
+	"subject_id\x18\x12 \x01(\tR\tsubjectId\x12\x1b\n" +
+	"\tpolicy_id\x18\x13 \x01(\tR\bpolicyId\"\xda\x01\n" +
 	"\n" +
 	"BackupItem\x12,\n" +
 	"\x04type\x18\x01 \x01(\x0e2\x18.argon.v1.BackupItemTypeR\x04type\x12\x12\n" +
@@ -1647,7 +1695,8 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\x06source\x18\x05 \x01(\tR\x06source\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x06 \x01(\x04R\n" +
-	"generation\"\xd7\t\n" +
+	"generation\"\x93\n" +
+	"\n" +
 	"\tBackupJob\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12+\n" +
 	"\x04type\x18\x02 \x01(\x0e2\x17.argon.v1.BackupJobTypeR\x04type\x12\x16\n" +
@@ -1684,13 +1733,17 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"read_bytes\x18\x1c \x01(\x04R\treadBytes\x12%\n" +
 	"\x0euploaded_bytes\x18\x1d \x01(\x04R\ruploadedBytes\x12\x18\n" +
 	"\aproblem\x18\x1e \x01(\tR\aproblem\x12-\n" +
-	"\x12definition_version\x18\x1f \x01(\tR\x11definitionVersion\"\xc2\x01\n" +
+	"\x12definition_version\x18\x1f \x01(\tR\x11definitionVersion\x12\x1d\n" +
+	"\n" +
+	"subject_id\x18  \x01(\tR\tsubjectId\x12\x1b\n" +
+	"\tpolicy_id\x18! \x01(\tR\bpolicyId\"\xe9\x01\n" +
 	"\x0eBackupJobEntry\x12\x1b\n" +
 	"\tbackup_id\x18\x01 \x01(\tR\bbackupId\x121\n" +
 	"\asubject\x18\x02 \x01(\v2\x17.argon.v1.BackupSubjectR\asubject\x12.\n" +
 	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1a\n" +
 	"\brestored\x18\x04 \x01(\bR\brestored\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\x95\x02\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12%\n" +
+	"\x0edestination_id\x18\x06 \x01(\tR\rdestinationId\"\x95\x02\n" +
 	"\x0eRestoreOptions\x12\x18\n" +
 	"\areplace\x18\x01 \x01(\bR\areplace\x12\x12\n" +
 	"\x04live\x18\x02 \x01(\bR\x04live\x12%\n" +

@@ -47,10 +47,12 @@ type BackupDefinition struct {
 	FirewallRules []*FirewallRule `protobuf:"bytes,15,rep,name=firewall_rules,json=firewallRules,proto3" json:"firewall_rules,omitempty"`
 	FloatingIps   []*FloatingIP   `protobuf:"bytes,16,rep,name=floating_ips,json=floatingIps,proto3" json:"floating_ips,omitempty"`
 	Policies      []*BackupPolicy `protobuf:"bytes,17,rep,name=policies,proto3" json:"policies,omitempty"`
-	// The machines and instances to which firewall rules and floating IPs refer.
+	// The machines and instances to which firewall rules and floating IPs refer, and the app's instances.
 	Machines []*Meta `protobuf:"bytes,18,rep,name=machines,proto3" json:"machines,omitempty"`
 	// The subjects that the backup's policy covered.
-	Covered       []*BackupSubject `protobuf:"bytes,19,rep,name=covered,proto3" json:"covered,omitempty"`
+	Covered []*BackupSubject `protobuf:"bytes,19,rep,name=covered,proto3" json:"covered,omitempty"`
+	// The IDs of the covered subjects, keyed by names such as "machine/shop/web".
+	CoveredIds    map[string]string `protobuf:"bytes,20,rep,name=covered_ids,json=coveredIds,proto3" json:"covered_ids,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -218,6 +220,13 @@ func (x *BackupDefinition) GetCovered() []*BackupSubject {
 	return nil
 }
 
+func (x *BackupDefinition) GetCoveredIds() map[string]string {
+	if x != nil {
+		return x.CoveredIds
+	}
+	return nil
+}
+
 // BackupSecret is a secret with its value, which only the repository's encryption protects.
 type BackupSecret struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -283,7 +292,7 @@ var File_argon_v1_backup_definition_proto protoreflect.FileDescriptor
 
 const file_argon_v1_backup_definition_proto_rawDesc = "" +
 	"\n" +
-	" argon/v1/backup_definition.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\"argon/v1/device_pool_service.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\x9b\a\n" +
+	" argon/v1/backup_definition.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\"argon/v1/device_pool_service.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\xa7\b\n" +
 	"\x10BackupDefinition\x12+\n" +
 	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x124\n" +
 	"\n" +
@@ -306,7 +315,12 @@ const file_argon_v1_backup_definition_proto_rawDesc = "" +
 	"\ffloating_ips\x18\x10 \x03(\v2\x14.argon.v1.FloatingIPR\vfloatingIps\x122\n" +
 	"\bpolicies\x18\x11 \x03(\v2\x16.argon.v1.BackupPolicyR\bpolicies\x12*\n" +
 	"\bmachines\x18\x12 \x03(\v2\x0e.argon.v1.MetaR\bmachines\x121\n" +
-	"\acovered\x18\x13 \x03(\v2\x17.argon.v1.BackupSubjectR\acovered\"}\n" +
+	"\acovered\x18\x13 \x03(\v2\x17.argon.v1.BackupSubjectR\acovered\x12K\n" +
+	"\vcovered_ids\x18\x14 \x03(\v2*.argon.v1.BackupDefinition.CoveredIdsEntryR\n" +
+	"coveredIds\x1a=\n" +
+	"\x0fCoveredIdsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"}\n" +
 	"\fBackupSecret\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x19\n" +
 	"\x05value\x18\x02 \x01(\fB\x03\x80\x01\x01R\x05value\x12.\n" +
@@ -324,57 +338,59 @@ func file_argon_v1_backup_definition_proto_rawDescGZIP() []byte {
 	return file_argon_v1_backup_definition_proto_rawDescData
 }
 
-var file_argon_v1_backup_definition_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_argon_v1_backup_definition_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_argon_v1_backup_definition_proto_goTypes = []any{
 	(*BackupDefinition)(nil), // 0: argon.v1.BackupDefinition
 	(*BackupSecret)(nil),     // 1: argon.v1.BackupSecret
-	(*Machine)(nil),          // 2: argon.v1.Machine
-	(*Checkpoint)(nil),       // 3: argon.v1.Checkpoint
-	(*App)(nil),              // 4: argon.v1.App
-	(*ShareSpec)(nil),        // 5: argon.v1.ShareSpec
-	(*Volume)(nil),           // 6: argon.v1.Volume
-	(*Image)(nil),            // 7: argon.v1.Image
-	(*Network)(nil),          // 8: argon.v1.Network
-	(*Settings)(nil),         // 9: argon.v1.Settings
-	(*Project)(nil),          // 10: argon.v1.Project
-	(*User)(nil),             // 11: argon.v1.User
-	(*Group)(nil),            // 12: argon.v1.Group
-	(*Notifier)(nil),         // 13: argon.v1.Notifier
-	(*DevicePool)(nil),       // 14: argon.v1.DevicePool
-	(*FirewallRule)(nil),     // 15: argon.v1.FirewallRule
-	(*FloatingIP)(nil),       // 16: argon.v1.FloatingIP
-	(*BackupPolicy)(nil),     // 17: argon.v1.BackupPolicy
-	(*Meta)(nil),             // 18: argon.v1.Meta
-	(*BackupSubject)(nil),    // 19: argon.v1.BackupSubject
-	(*Registry)(nil),         // 20: argon.v1.Registry
+	nil,                      // 2: argon.v1.BackupDefinition.CoveredIdsEntry
+	(*Machine)(nil),          // 3: argon.v1.Machine
+	(*Checkpoint)(nil),       // 4: argon.v1.Checkpoint
+	(*App)(nil),              // 5: argon.v1.App
+	(*ShareSpec)(nil),        // 6: argon.v1.ShareSpec
+	(*Volume)(nil),           // 7: argon.v1.Volume
+	(*Image)(nil),            // 8: argon.v1.Image
+	(*Network)(nil),          // 9: argon.v1.Network
+	(*Settings)(nil),         // 10: argon.v1.Settings
+	(*Project)(nil),          // 11: argon.v1.Project
+	(*User)(nil),             // 12: argon.v1.User
+	(*Group)(nil),            // 13: argon.v1.Group
+	(*Notifier)(nil),         // 14: argon.v1.Notifier
+	(*DevicePool)(nil),       // 15: argon.v1.DevicePool
+	(*FirewallRule)(nil),     // 16: argon.v1.FirewallRule
+	(*FloatingIP)(nil),       // 17: argon.v1.FloatingIP
+	(*BackupPolicy)(nil),     // 18: argon.v1.BackupPolicy
+	(*Meta)(nil),             // 19: argon.v1.Meta
+	(*BackupSubject)(nil),    // 20: argon.v1.BackupSubject
+	(*Registry)(nil),         // 21: argon.v1.Registry
 }
 var file_argon_v1_backup_definition_proto_depIdxs = []int32{
-	2,  // 0: argon.v1.BackupDefinition.machine:type_name -> argon.v1.Machine
-	3,  // 1: argon.v1.BackupDefinition.checkpoint:type_name -> argon.v1.Checkpoint
-	4,  // 2: argon.v1.BackupDefinition.app:type_name -> argon.v1.App
-	5,  // 3: argon.v1.BackupDefinition.share:type_name -> argon.v1.ShareSpec
-	6,  // 4: argon.v1.BackupDefinition.volumes:type_name -> argon.v1.Volume
-	7,  // 5: argon.v1.BackupDefinition.images:type_name -> argon.v1.Image
+	3,  // 0: argon.v1.BackupDefinition.machine:type_name -> argon.v1.Machine
+	4,  // 1: argon.v1.BackupDefinition.checkpoint:type_name -> argon.v1.Checkpoint
+	5,  // 2: argon.v1.BackupDefinition.app:type_name -> argon.v1.App
+	6,  // 3: argon.v1.BackupDefinition.share:type_name -> argon.v1.ShareSpec
+	7,  // 4: argon.v1.BackupDefinition.volumes:type_name -> argon.v1.Volume
+	8,  // 5: argon.v1.BackupDefinition.images:type_name -> argon.v1.Image
 	1,  // 6: argon.v1.BackupDefinition.secrets:type_name -> argon.v1.BackupSecret
-	8,  // 7: argon.v1.BackupDefinition.networks:type_name -> argon.v1.Network
-	9,  // 8: argon.v1.BackupDefinition.settings:type_name -> argon.v1.Settings
-	10, // 9: argon.v1.BackupDefinition.projects:type_name -> argon.v1.Project
-	11, // 10: argon.v1.BackupDefinition.users:type_name -> argon.v1.User
-	12, // 11: argon.v1.BackupDefinition.groups:type_name -> argon.v1.Group
-	13, // 12: argon.v1.BackupDefinition.notifiers:type_name -> argon.v1.Notifier
-	14, // 13: argon.v1.BackupDefinition.device_pools:type_name -> argon.v1.DevicePool
-	15, // 14: argon.v1.BackupDefinition.firewall_rules:type_name -> argon.v1.FirewallRule
-	16, // 15: argon.v1.BackupDefinition.floating_ips:type_name -> argon.v1.FloatingIP
-	17, // 16: argon.v1.BackupDefinition.policies:type_name -> argon.v1.BackupPolicy
-	18, // 17: argon.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
-	19, // 18: argon.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
-	18, // 19: argon.v1.BackupSecret.meta:type_name -> argon.v1.Meta
-	20, // 20: argon.v1.BackupSecret.registry:type_name -> argon.v1.Registry
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	9,  // 7: argon.v1.BackupDefinition.networks:type_name -> argon.v1.Network
+	10, // 8: argon.v1.BackupDefinition.settings:type_name -> argon.v1.Settings
+	11, // 9: argon.v1.BackupDefinition.projects:type_name -> argon.v1.Project
+	12, // 10: argon.v1.BackupDefinition.users:type_name -> argon.v1.User
+	13, // 11: argon.v1.BackupDefinition.groups:type_name -> argon.v1.Group
+	14, // 12: argon.v1.BackupDefinition.notifiers:type_name -> argon.v1.Notifier
+	15, // 13: argon.v1.BackupDefinition.device_pools:type_name -> argon.v1.DevicePool
+	16, // 14: argon.v1.BackupDefinition.firewall_rules:type_name -> argon.v1.FirewallRule
+	17, // 15: argon.v1.BackupDefinition.floating_ips:type_name -> argon.v1.FloatingIP
+	18, // 16: argon.v1.BackupDefinition.policies:type_name -> argon.v1.BackupPolicy
+	19, // 17: argon.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
+	20, // 18: argon.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
+	2,  // 19: argon.v1.BackupDefinition.covered_ids:type_name -> argon.v1.BackupDefinition.CoveredIdsEntry
+	19, // 20: argon.v1.BackupSecret.meta:type_name -> argon.v1.Meta
+	21, // 21: argon.v1.BackupSecret.registry:type_name -> argon.v1.Registry
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_backup_definition_proto_init() }
@@ -404,7 +420,7 @@ func file_argon_v1_backup_definition_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_backup_definition_proto_rawDesc), len(file_argon_v1_backup_definition_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

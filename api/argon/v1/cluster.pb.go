@@ -201,6 +201,8 @@ type Cluster struct {
 	// new incarnation of the cluster with a new CA, so that servers from an earlier incarnation are
 	// rejected.
 	Incarnation uint32 `protobuf:"varint,7,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// When the cluster was last recovered or restored. The catalog may have lost older records.
+	Recovered *timestamppb.Timestamp `protobuf:"bytes,90,opt,name=recovered,proto3" json:"recovered,omitempty"`
 	// The CAs that the cluster had before it was recovered or restored. A certificate from one of
 	// them proves that a server was a member of the cluster.
 	FormerCaCertificatesPem []string `protobuf:"bytes,8,rep,name=former_ca_certificates_pem,json=formerCaCertificatesPem,proto3" json:"former_ca_certificates_pem,omitempty"`
@@ -324,6 +326,13 @@ func (x *Cluster) GetIncarnation() uint32 {
 		return x.Incarnation
 	}
 	return 0
+}
+
+func (x *Cluster) GetRecovered() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Recovered
+	}
+	return nil
 }
 
 func (x *Cluster) GetFormerCaCertificatesPem() []string {
@@ -1478,7 +1487,7 @@ var File_argon_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd6\b\n" +
+	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x90\t\n" +
 	"\aCluster\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
@@ -1486,7 +1495,8 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\acreated\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x12,\n" +
 	"\x12ca_certificate_pem\x18\x05 \x01(\tR\x10caCertificatePem\x12.\n" +
 	"\bsettings\x18\x06 \x01(\v2\x12.argon.v1.SettingsR\bsettings\x12 \n" +
-	"\vincarnation\x18\a \x01(\rR\vincarnation\x12;\n" +
+	"\vincarnation\x18\a \x01(\rR\vincarnation\x128\n" +
+	"\trecovered\x18Z \x01(\v2\x1a.google.protobuf.TimestampR\trecovered\x12;\n" +
 	"\x1aformer_ca_certificates_pem\x18\b \x03(\tR\x17formerCaCertificatesPem\x12>\n" +
 	"\x1bsuccession_certificates_pem\x18\t \x03(\tR\x19successionCertificatesPem\x12,\n" +
 	"\bapp_etcd\x18\n" +
@@ -1655,40 +1665,41 @@ var file_argon_v1_cluster_proto_goTypes = []any{
 var file_argon_v1_cluster_proto_depIdxs = []int32{
 	15, // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
 	9,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings
-	7,  // 2: argon.v1.Cluster.app_etcd:type_name -> argon.v1.AppEtcd
-	16, // 3: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
-	15, // 4: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
-	5,  // 5: argon.v1.Cluster.shutdown:type_name -> argon.v1.ClusterShutdown
-	6,  // 6: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
-	15, // 7: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
-	12, // 8: argon.v1.Cluster.identity_provider:type_name -> argon.v1.IdentityProvider
-	13, // 9: argon.v1.Cluster.console:type_name -> argon.v1.ConsoleStatus
-	4,  // 10: argon.v1.Cluster.faults:type_name -> argon.v1.Fault
-	15, // 11: argon.v1.ClusterShutdown.since:type_name -> google.protobuf.Timestamp
-	0,  // 12: argon.v1.ClusterShutdown.phase:type_name -> argon.v1.ShutdownPhase
-	17, // 13: argon.v1.ClusterShutdown.priority:type_name -> argon.v1.Priority
-	14, // 14: argon.v1.ClusterShutdown.start_orders:type_name -> argon.v1.ClusterShutdown.StartOrdersEntry
-	15, // 15: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
-	8,  // 16: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
-	18, // 17: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
-	18, // 18: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
-	18, // 19: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
-	18, // 20: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
-	1,  // 21: argon.v1.Settings.balance:type_name -> argon.v1.Balance
-	19, // 22: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
-	15, // 23: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
-	15, // 24: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	20, // 25: argon.v1.Token.roles:type_name -> argon.v1.Role
-	15, // 26: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
-	15, // 27: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
-	15, // 28: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
-	2,  // 29: argon.v1.ConsoleStatus.certificate_source:type_name -> argon.v1.CertificateSource
-	15, // 30: argon.v1.ConsoleStatus.certificate_expires:type_name -> google.protobuf.Timestamp
-	31, // [31:31] is the sub-list for method output_type
-	31, // [31:31] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	15, // 2: argon.v1.Cluster.recovered:type_name -> google.protobuf.Timestamp
+	7,  // 3: argon.v1.Cluster.app_etcd:type_name -> argon.v1.AppEtcd
+	16, // 4: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
+	15, // 5: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
+	5,  // 6: argon.v1.Cluster.shutdown:type_name -> argon.v1.ClusterShutdown
+	6,  // 7: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
+	15, // 8: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
+	12, // 9: argon.v1.Cluster.identity_provider:type_name -> argon.v1.IdentityProvider
+	13, // 10: argon.v1.Cluster.console:type_name -> argon.v1.ConsoleStatus
+	4,  // 11: argon.v1.Cluster.faults:type_name -> argon.v1.Fault
+	15, // 12: argon.v1.ClusterShutdown.since:type_name -> google.protobuf.Timestamp
+	0,  // 13: argon.v1.ClusterShutdown.phase:type_name -> argon.v1.ShutdownPhase
+	17, // 14: argon.v1.ClusterShutdown.priority:type_name -> argon.v1.Priority
+	14, // 15: argon.v1.ClusterShutdown.start_orders:type_name -> argon.v1.ClusterShutdown.StartOrdersEntry
+	15, // 16: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
+	8,  // 17: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
+	18, // 18: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
+	18, // 19: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
+	18, // 20: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
+	18, // 21: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
+	1,  // 22: argon.v1.Settings.balance:type_name -> argon.v1.Balance
+	19, // 23: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
+	15, // 24: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
+	15, // 25: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	20, // 26: argon.v1.Token.roles:type_name -> argon.v1.Role
+	15, // 27: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
+	15, // 28: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
+	15, // 29: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
+	2,  // 30: argon.v1.ConsoleStatus.certificate_source:type_name -> argon.v1.CertificateSource
+	15, // 31: argon.v1.ConsoleStatus.certificate_expires:type_name -> google.protobuf.Timestamp
+	32, // [32:32] is the sub-list for method output_type
+	32, // [32:32] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_proto_init() }

@@ -40,3 +40,35 @@ func PeerSubnets(side []*argonv1.FirewallPeer) (list []netip.Prefix) {
 	}
 	return list
 }
+
+// PendingInstance returns the value that a firewall rule holds in place of the ID of an instance that does
+// not exist yet. The controller replaces the value in the transaction that creates the instance.
+func PendingInstance(appID, instance string) string { return appID + "/" + instance }
+
+// PendingInstanceName returns the name in a result of PendingInstance, or "" for a machine's ID.
+func PendingInstanceName(id string) string {
+	_, name, _ := strings.Cut(id, "/")
+	return name
+}
+
+// MachinePeer returns a peer that selects one machine.
+func MachinePeer(id string) *argonv1.FirewallPeer {
+	return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_MachineId{MachineId: id}}
+}
+
+// Peers returns the sources and the destinations of a firewall rule.
+func Peers(s *argonv1.FirewallRuleSpec) []*argonv1.FirewallPeer {
+	return slices.Concat(s.GetFrom(), s.GetTo())
+}
+
+// Denies reports whether a firewall rule denies traffic. An unknown action counts as deny.
+func Denies(s *argonv1.FirewallRuleSpec) bool {
+	return s.GetAction() != argonv1.FirewallAction_FIREWALL_ACTION_ALLOW
+}
+
+// HasNIC reports whether a spec has a NIC in a network.
+func HasNIC(s *argonv1.MachineSpec, networkID string) bool {
+	return slices.ContainsFunc(s.GetNetworks(), func(nic *argonv1.NetworkInterface) bool {
+		return nic.GetNetworkId() == networkID
+	})
+}
