@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
@@ -51,6 +52,8 @@ type imageUse struct {
 	// reason is not listed in the image's record. An app may run on every server, and thousands of
 	// servers cannot all write to one record.
 	run bool
+	// The recordLost field is set if a recovery of the catalog may have lost the image's record.
+	recordLost bool
 }
 
 // nextForImage returns the next step for this server's copy of an image. The "here" parameter
@@ -64,8 +67,10 @@ func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, u
 	switch {
 	case c == nil && here && use.read && image != nil:
 		return keepImage
-	case c == nil && here && (use.read || use.run):
+	case c == nil && here && (use.read || use.run || use.recordLost):
 		return noImageStep
+	case c == nil && here && image != nil && !image.GetRemoving() && !hasSource: // This may be the last copy.
+		return keepImage
 	case c == nil && here:
 		return deleteImage
 	case c == nil && use.run && hasSource:
@@ -127,6 +132,7 @@ func (p *Pass) planImage(id string, toRun bool) {
 	image := p.plan.State.Images.Get(id)
 	from := p.imageSources(image)
 	use := imageUse{read: lineage.ImageInUse(p.plan.State, id, rc.ServerID), run: toRun}
+	use.recordLost = rc.observeRecord(p.plan.State, id)
 	step := nextForImage(image, rc.ServerID, rc.images[id], len(from) > 0, use)
 	if rc.images[id] && rc.idle.expired(image, use.run, p.plan.Now) && step == noImageStep {
 		step = removeTree
@@ -151,6 +157,15 @@ func (p *Pass) planImage(id string, toRun bool) {
 		j.Run = func(ctx context.Context) error { return rc.deleteImage(ctx, id) }
 	}
 	p.plan.Add("image/"+id, j)
+}
+
+// observeRecord notes whether a local image has a record. It reports whether the record may have been lost
+// in a recovery of the catalog instead of being deleted.
+func (rc *Reconciler) observeRecord(st *catalog.State, id string) (lost bool) {
+	if rc.images[id] && st.Images.Has(id) {
+		rc.recorded[id] = true
+	}
+	return !rc.recorded[id] && record.PredatesRecovery(st.Cluster, id)
 }
 
 // imageSources returns the other live servers that have a ready copy of the image.
@@ -250,6 +265,7 @@ func (rc *Reconciler) deleteImage(ctx context.Context, id string) error {
 	defer rc.mu.Unlock()
 	delete(rc.images, id)
 	delete(rc.idle, id)
+	delete(rc.recorded, id)
 	return nil
 }
 

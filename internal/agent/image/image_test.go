@@ -4,9 +4,12 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // Fetch progress is recorded at most once per interval.
@@ -75,6 +78,7 @@ func TestNextForImage(t *testing.T) {
 		{"needed by an instance and requested", image(asked), false, true, run, fetch},
 		{"fetched for an instance", image(ready2), true, true, run, noImageStep},
 		{"fetched for an instance, record deleted", nil, true, false, run, noImageStep},
+		{"no longer requested, last copy", image(), true, false, none, keepImage},
 		{"record deleted", nil, true, false, none, deleteImage},
 		{"record deleted, read by a replica", nil, true, false, read, noImageStep},
 	}
@@ -85,4 +89,22 @@ func TestNextForImage(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestImageOutlivesLostRecord(t *testing.T) {
+	rc, st, id := New(reconcile.Env{}, nil), catalog.NewState(), catalog.NewID()
+	rc.images[id] = true
+	expect := func(when string, want imageStep) {
+		t.Helper()
+		if got := nextForImage(nil, "a", true, false, imageUse{recordLost: rc.observeRecord(st, id)}); got != want {
+			t.Errorf("%s: got %v, want %v", when, got, want)
+		}
+	}
+	expect("without a recovery", deleteImage)
+	st.Cluster = &argonv1.Cluster{Recovered: timestamppb.New(time.Now().Add(time.Hour))}
+	expect("after a recovery", noImageStep)
+	st.Images.Put(id, &argonv1.Image{Meta: &argonv1.Meta{Id: id}})
+	rc.observeRecord(st, id)
+	st.Images.Delete(id)
+	expect("after the record was deleted", deleteImage)
 }

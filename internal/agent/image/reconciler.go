@@ -36,11 +36,15 @@ type Reconciler struct {
 	// images holds the IDs of the images that are completely stored on this server.
 	images map[string]bool
 	idle   idleTrees
+	// recorded holds the IDs of the local images whose records this Reconciler has seen.
+	recorded map[string]bool
 }
 
 // New returns a Reconciler. Call Scan before the first pass.
 func New(env reconcile.Env, storage Storage) *Reconciler {
-	return &Reconciler{Env: env, storage: storage, images: map[string]bool{}, idle: idleTrees{}}
+	return &Reconciler{
+		Env: env, storage: storage, images: map[string]bool{}, idle: idleTrees{}, recorded: map[string]bool{},
+	}
 }
 
 // Scan discovers the images that are already stored. It replaces the result of an earlier Scan.

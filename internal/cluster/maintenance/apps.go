@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
@@ -41,7 +42,7 @@ func (r *Runner) appEtcdTarget(p *etcd.Session, view *catalog.View) etcdTarget {
 		},
 		sweep: func(ctx context.Context, st *catalog.State) error {
 			return appetcd.Sweep(ctx, p.Apps.Current(), func(ctx context.Context, id string) (bool, error) {
-				if st.Apps.Get(id) != nil {
+				if st.Apps.Get(id) != nil || record.PredatesRecovery(st.Cluster, id) {
 					return true, nil
 				}
 				_, err := p.Store.Apps.Get(ctx, id) // This server's view may not have the app yet.

@@ -13,6 +13,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -271,6 +272,7 @@ func (r *Recovery) nextIncarnation(staged identity.Dir) (*argonv1.Cluster, *pki.
 	}
 	c := proto.CloneOf(r.State.Cluster)
 	c.Incarnation++
+	c.Recovered = timestamppb.New(r.opts.Now())
 	if _, err := (&secret.Keys{Dir: secret.Dir(r.opts.Dir)}).Local(c.GetSecretKeyId()); err != nil {
 		c.SecretKeyId, c.AppsCa = "", nil // Secrets encrypted with the missing key become readable again once the key is restored.
 	}
