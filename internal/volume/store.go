@@ -86,6 +86,8 @@ type ReplicaInfo struct {
 	Snapshots []uint32
 	// Compactable is true if space from deleted snapshots can be reclaimed.
 	Compactable bool
+	// Pinned is true while an export or a backup reads one of the snapshots.
+	Pinned bool
 }
 
 // Used is a replica's disk usage in bytes.

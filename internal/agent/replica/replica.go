@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -47,6 +48,8 @@ type observedReplica struct {
 	spare bool
 	// bad is set if the replica's disk is unusable.
 	bad bool
+	// pinned is set if the removal of the replica should wait for an export.
+	pinned bool
 	// baseRecorded is set if the volume's base has a catalog record. hasBase is set if the base is
 	// also stored on this server. fetchable is set if the base is being fetched or can be fetched
 	// from another server.
@@ -68,6 +71,8 @@ func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen observedReplica)
 	switch {
 	case removing && seen.bad:
 		return deferReplicaRemoval, false
+	case removing && seen.pinned && !v.GetRemoving():
+		return keep, false
 	case removing:
 		return removeReplica, false
 	case seen.bad:
@@ -125,8 +130,18 @@ func (p *Pass) planReplica(v *argonv1.Volume, r *argonv1.Replica, disks func() *
 	seen.spare = v.GetAttachment() == nil && slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
 		return o.GetId() != r.GetId() && record.InSync(o) && placement.Alive(p.plan.State, o.GetServerId())
 	})
+	seen.pinned = record.BeingRemoved(r) && !seen.bad && p.pinned(v, r)
 	step, behind := nextForReplica(v, r, seen)
 	p.addReplica(step, v, r, behind)
+}
+
+// maxPinTime is how long exports can delay the removal of a replica, and so the evacuation of its disk.
+const maxPinTime = 6 * time.Hour
+
+// pinned reports whether an export is reading a surplus replica, and may still delay its removal.
+func (p *Pass) pinned(v *argonv1.Volume, r *argonv1.Replica) bool {
+	info, err := p.rc.storage.Inspect(v.GetMeta().GetId(), r.GetId())
+	return err == nil && info.Pinned && p.plan.Now.Sub(r.GetSince().AsTime()) < maxPinTime
 }
 
 func replicaJob(v *argonv1.Volume, r *argonv1.Replica) string {

@@ -43,6 +43,7 @@ func TestNextForReplica(t *testing.T) {
 		{name: "behind", state: outOfSync, seen: observedReplica{exists: true}, epoch: 1, want: keep},
 		{name: "behind and missing", state: outOfSync, epoch: 1, want: createReplica, behind: true},
 		{name: "removing", state: removing, seen: observedReplica{exists: true}, want: removeReplica},
+		{name: "removing during an export", state: removing, seen: observedReplica{pinned: true}, want: keep},
 		{name: "removing, already deleted", state: removing, want: removeReplica},
 		{name: "bad disk: new", state: creating, seen: observedReplica{bad: true}, want: keep},
 		{name: "bad disk: in sync and missing", state: inSync, seen: observedReplica{bad: true, spare: true}, want: keep},

@@ -82,7 +82,7 @@ func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (op
 	if err != nil {
 		return nil, err
 	}
-	return snapshotView{view}, nil
+	return snapshotView{view, rep.Pin()}, nil
 }
 
 // OpenExternalSnapshot implements ops.Volumes.
@@ -95,7 +95,16 @@ func (v Volumes) OpenExternalSnapshot(ctx context.Context, vol *argonv1.Volume, 
 }
 
 // snapshotView adapts a layer.View to stream.Snapshot.
-type snapshotView struct{ *layer.View }
+type snapshotView struct {
+	*layer.View
+	unpin func()
+}
+
+// Close implements ops.SnapshotView.
+func (v snapshotView) Close() error {
+	v.unpin()
+	return v.View.Close()
+}
 
 // ReadAt implements stream.Snapshot. It verifies the data and never returns corrupt blocks.
 func (v snapshotView) ReadAt(p []byte, off int64) error { return v.ReadVerified(p, off) }

@@ -55,6 +55,9 @@ func TestSnapshotsAreStreamed(t *testing.T) {
 	}{1: {0, make([]byte, size), first}, 2: {2, first, want}} {
 		view, err := volumes.OpenSnapshot("V", 1, id)
 		must(t, err)
+		if info, err := volumes.Mirror.Inspect("V", 1); err != nil || !info.Pinned {
+			t.Errorf("an open snapshot does not pin its replica: %v", err)
+		}
 		got := &memorySink{bytes.Clone(c.base), 0}
 		must(t, stream.Walk(t.Context(), view, size, c.since, got, func(int64) {}))
 		if !bytes.Equal(got.data, c.want) || got.bytes > 1<<20 {
@@ -73,6 +76,9 @@ func TestSnapshotsAreStreamed(t *testing.T) {
 	must(t, err)
 	if len(u.GetReplicas()) != 1 || u.GetReplicas()[0].GetUsedBytes() == 0 || len(u.GetDisks()) != 1 || u.GetDisks()[0].GetFreeBytes() == 0 {
 		t.Errorf("measured %v", u)
+	}
+	if r.Pinned() {
+		t.Error("a closed snapshot still pins its replica")
 	}
 	if _, err := volumes.OpenSnapshot("V", 1, 9); err == nil {
 		t.Error("OpenSnapshot succeeded for a missing snapshot")

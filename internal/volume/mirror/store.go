@@ -95,7 +95,7 @@ func (s *Store) Inspect(volumeID string, replicaID uint32) (volume.ReplicaInfo, 
 	if err != nil {
 		return volume.ReplicaInfo{}, err
 	}
-	in := volume.ReplicaInfo{Based: r.Based(), Compactable: r.Compactable()}
+	in := volume.ReplicaInfo{Based: r.Based(), Compactable: r.Compactable(), Pinned: r.Pinned()}
 	for _, s := range r.Snapshots() {
 		in.Snapshots = append(in.Snapshots, s.ID)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -194,3 +195,12 @@ func (s *Store) inUse(volumeID string) error {
 	}
 	return nil
 }
+
+// Pin marks the replica as being read until release is called. A pin does not prevent Store.Remove.
+func (r *Replica) Pin() (release func()) {
+	r.pins.Add(1)
+	return sync.OnceFunc(func() { r.pins.Add(-1) })
+}
+
+// Pinned reports whether a reader has pinned the replica.
+func (r *Replica) Pinned() bool { return r.pins.Load() > 0 }

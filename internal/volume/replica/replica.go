@@ -16,6 +16,9 @@ import (
 
 // Replica is one replica of a volume. It is safe for concurrent use.
 type Replica struct {
+	// pins counts the calls of Pin that have not been released.
+	pins atomic.Int32
+
 	opts  Options
 	store *Store
 	files *layer.Files
