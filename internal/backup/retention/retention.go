@@ -15,13 +15,41 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Series identifies the backups that one cluster has made of one subject. Their sequence numbers order
+// Series identifies the backups that one cluster has made under one name. Their sequence numbers order
 // them.
 type Series struct{ ClusterID, ProjectID, Subject string }
 
 // SeriesOf returns the series to which a backup belongs.
 func SeriesOf(b *argonv1.Backup) Series {
 	return Series{b.GetClusterId(), b.GetProjectId(), record.FormatSubject(b.GetSubject())}
+}
+
+// owner identifies the backups that one policy has made of one object (invariant B3).
+type owner struct {
+	Series
+	policyID string
+}
+
+// ownerOf identifies the subject by its name only if the backup does not record the subject's ID.
+func ownerOf(b *argonv1.Backup) owner {
+	o := owner{SeriesOf(b), b.GetPolicyId()}
+	o.Subject = cmp.Or(b.GetSubjectId(), o.Subject)
+	return o
+}
+
+// Predecessor returns the backup on which the new backup b can be based, or nil. It also returns b's
+// sequence number, which follows those of all backups with the same name or the same subject.
+func Predecessor(all []*argonv1.Backup, b *argonv1.Backup) (parent *argonv1.Backup, sequence uint64) {
+	for _, other := range all {
+		sameName, sameSubject := SeriesOf(other) == SeriesOf(b), ownerOf(other).Series == ownerOf(b).Series
+		if sameName || sameSubject {
+			sequence = max(sequence, other.GetSequence())
+		}
+		if (sameSubject || sameName && other.GetSubjectId() == "") && newestFirst(other, parent) < 0 {
+			parent = other
+		}
+	}
+	return parent, sequence + 1
 }
 
 func newestFirst(a, b *argonv1.Backup) int {
@@ -46,15 +74,15 @@ func Latest(backups []*argonv1.Backup, match func(*argonv1.Backup) bool) (latest
 }
 
 // Expired returns the backups that no rule keeps, in their original order. The rules apply to each
-// series separately, and always keep its latest backup. Damaged backups, given by ID, never displace
-// intact ones. Without rules, nothing expires.
+// object and policy separately, and always keep the latest backup. Damaged backups, given by ID, never
+// displace intact ones. Without rules, nothing expires.
 func Expired(backups []*argonv1.Backup, keep *argonv1.BackupRetention, zone *time.Location, damaged []string) []*argonv1.Backup {
 	if proto.Size(keep) == 0 {
 		return nil
 	}
-	series := map[Series][]*argonv1.Backup{}
+	series := map[owner][]*argonv1.Backup{}
 	for _, b := range backups {
-		series[SeriesOf(b)] = append(series[SeriesOf(b)], b)
+		series[ownerOf(b)] = append(series[ownerOf(b)], b)
 	}
 	kept := map[*argonv1.Backup]bool{}
 	for _, all := range series {

@@ -72,6 +72,7 @@ func (j *job) writeBackup(ctx context.Context) (*argonv1.Backup, error) {
 	st, subject := j.View.State(), j.spec.GetSubject()
 	b := &argonv1.Backup{
 		Subject: subject, Policy: j.spec.GetPolicy(), Comment: j.spec.GetComment(),
+		SubjectId: j.spec.GetSubjectId(), PolicyId: j.spec.GetPolicyId(),
 		ClusterId: st.Cluster.GetId(), ClusterName: st.Cluster.GetName(), ProjectId: st.ProjectByKey(subject.GetProject()).GetMeta().GetId(),
 	}
 	session, err := j.repo.Begin(ctx, j.spec.GetMeta().GetName())
@@ -83,7 +84,7 @@ func (j *job) writeBackup(ctx context.Context) (*argonv1.Backup, error) {
 	if err != nil {
 		return nil, err
 	}
-	parent := retention.Latest(all, func(other *argonv1.Backup) bool { return retention.SeriesOf(other) == retention.SeriesOf(b) })
+	parent, sequence := retention.Predecessor(all, b)
 	w, err := session.NewWriter(ctx, repo.WriteOptions{Scope: b.GetProjectId(), Lock: j.target.GetSpec().GetObjectLock().AsDuration(), Parent: parent.GetId()})
 	if err != nil {
 		return nil, err
@@ -96,7 +97,7 @@ func (j *job) writeBackup(ctx context.Context) (*argonv1.Backup, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.Sequence, b.Time, b.AdminOnly = parent.GetSequence()+1, c.time(j.Now()), c.AdminOnly(c.state)
+	b.Sequence, b.Time, b.AdminOnly = sequence, c.time(j.Now()), c.AdminOnly(c.state)
 	b.Consistency, b.ConsistencyDetail = c.consistency.level, c.consistency.detail
 	if b.Items, err = j.newUploader(w).upload(ctx, c, definition.GetImages()); err != nil {
 		return nil, err

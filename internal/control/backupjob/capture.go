@@ -115,7 +115,7 @@ func (j *job) findCapture(ctx context.Context) (*capture, error) {
 	}
 	own := st.BackupJobs.Get(j.id)
 	c := &capture{state: st, consistency: consistency{own.GetConsistency(), own.GetConsistencyDetail()}}
-	if c.Workload, err = backups.Find(st, j.spec.GetSubject()); err != nil {
+	if c.Workload, err = backups.SourceOf(st, j.spec); err != nil {
 		return nil, err
 	}
 	for _, cp := range machines.CheckpointsOf(st, c.Machine.GetMeta().GetId()) {
@@ -142,7 +142,7 @@ func (j *job) owns(s *argonv1.Snapshot) bool { return s.GetBackupJobId() == j.id
 // snapshot in Ceph instead replaces the base for the next backup. The mirror needs no base, because
 // its generation stamps outlive the snapshot.
 func (j *job) releaseSnapshots(st *catalog.State, txn *catalog.Txn, succeeded bool) {
-	w, _ := backups.Find(st, j.spec.GetSubject())
+	w, _ := backups.SourceOf(st, j.spec)
 	target := j.target.GetMeta().GetId()
 	for _, v := range w.Volumes {
 		if !slices.ContainsFunc(v.GetSnapshots(), j.owns) {
@@ -173,7 +173,7 @@ func (j *job) releaseSnapshots(st *catalog.State, txn *catalog.Txn, succeeded bo
 func (j *job) takeSnapshots(ctx context.Context) error {
 	var w backups.Workload
 	err := j.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
-		w, err = backups.Find(st, j.spec.GetSubject())
+		w, err = backups.SourceOf(st, j.spec)
 		j.releaseSnapshots(st, txn, false)
 		return cmp.Or(err, j.edit(st, txn, func(r *argonv1.BackupJob) {
 			r.Consistency, r.AfterHookDue = 0, len(w.App.GetSpec().GetBackupHooks().GetAfter()) > 0

@@ -122,11 +122,15 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*argonv1.Ba
 	}
 	if name := j.spec.GetPolicy(); name != "" {
 		p := catalog.Named(&st.BackupPolicies, name)
-		if p == nil {
+		if p == nil || !backups.MatchesID(j.spec.GetPolicyId(), p.GetMeta().GetId()) {
 			return nil, ops.NotFound(catalog.KindBackupPolicy, name)
 		}
 		if d.Covered = backups.Covered(st, p); len(d.Covered) == 1 {
 			j.warnf("policy %s selects no workload or volume: check its selector", name)
+		}
+		d.CoveredIds = map[string]string{}
+		for _, s := range d.GetCovered() {
+			d.CoveredIds[record.FormatSubject(s)] = backups.SubjectID(st, s)
 		}
 	}
 	secrets := slices.DeleteFunc(permanent(st, &st.Secrets), func(s *argonv1.Secret) bool {

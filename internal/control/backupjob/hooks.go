@@ -42,7 +42,7 @@ func (j *job) runAfterHook() {
 		if err != nil || !st.BackupJobs.Get(j.id).GetAfterHookDue() {
 			return err
 		}
-		w, _ := backups.Find(st, j.spec.GetSubject())
+		w, _ := backups.SourceOf(st, j.spec)
 		if err := j.runHook(ctx, w.App, runningInstances(st, w.App), w.App.GetSpec().GetBackupHooks().GetAfter()); err != nil {
 			return err
 		}

@@ -10,10 +10,10 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
-	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops/backupops"
 )
@@ -59,9 +59,9 @@ func (j *job) updateTarget(ctx context.Context, change func(*argonv1.BackupTarge
 	return j.retry(ctx, func(ctx context.Context) error { return backupops.UpdateTarget(ctx, j.Parts, j.target, change) })
 }
 
-// expired returns the IDs of the backups that the retention rules no longer keep. If subject is not
-// nil, it considers only that subject's backups.
-func (j *job) expired(ctx context.Context, subject *argonv1.BackupSubject) ([]string, error) {
+// expired returns the IDs of the backups that the retention rules no longer keep. A backup job
+// considers only the backups of its subject.
+func (j *job) expired(ctx context.Context) ([]string, error) {
 	all, _, err := j.repo.List(ctx)
 	if err != nil {
 		return nil, j.targetError(err)
@@ -70,7 +70,10 @@ func (j *job) expired(ctx context.Context, subject *argonv1.BackupSubject) ([]st
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(b *argonv1.Backup) bool { return subject != nil && !proto.Equal(b.GetSubject(), subject) })
+	all = slices.DeleteFunc(all, func(b *argonv1.Backup) bool {
+		own := b.GetSubject().GetKind() == j.spec.GetSubject().GetKind() && b.GetSubjectId() == j.spec.GetSubjectId()
+		return j.spec.GetType() == record.JobBackup && !own
+	})
 	if t := st.BackupTargets.Get(j.target.GetMeta().GetId()); backups.MayDelete(t) {
 		return backups.Expired(st, t, all, j.Now()), nil
 	}
@@ -79,7 +82,7 @@ func (j *job) expired(ctx context.Context, subject *argonv1.BackupSubject) ([]st
 
 // applyRetention removes the expired backups of the job's subject.
 func (j *job) applyRetention(ctx context.Context) error {
-	ids, err := j.expired(ctx, j.spec.GetSubject())
+	ids, err := j.expired(ctx)
 	for _, id := range ids {
 		err = cmp.Or(err, j.repo.Remove(ctx, id))
 	}
@@ -91,7 +94,7 @@ func (j *job) applyRetention(ctx context.Context) error {
 
 // prune removes all expired backups and deletes the unused chunks.
 func (j *job) prune(ctx context.Context) (string, error) {
-	expired, err := j.expired(ctx, nil)
+	expired, err := j.expired(ctx)
 	if err != nil {
 		return "", err
 	}

@@ -262,7 +262,7 @@ func (r *restorer) restore(ctx context.Context) error {
 			return err
 		}
 	}
-	if _, err := backupops.Replaced(st, r.to, r.options); reasonOf(err) == ops.ReasonExists && r.spec.GetType() == record.JobRecover {
+	if _, err := r.replaced(st); reasonOf(err) == ops.ReasonExists && r.spec.GetType() == record.JobRecover {
 		return errSkipped
 	} else if err != nil {
 		return err
@@ -274,6 +274,21 @@ func (r *restorer) restore(ctx context.Context) error {
 	}
 	r.createRules(ctx)
 	return nil
+}
+
+// replaced returns the workload that the restore replaces, if any. It returns an error if the name of the
+// destination or of its project has passed to another object since the restore was requested.
+func (r *restorer) replaced(st *catalog.State) (backups.Workload, error) {
+	project := r.spec.GetSubject().GetProject()
+	if project != "" && r.createdDuringJob(st.ProjectByKey(project)) {
+		return backups.Workload{}, ops.Errorf(ops.ReasonNotFound, "project %s was removed during the restore", project)
+	}
+	old, err := backupops.Replaced(st, r.to, r.options)
+	if err == nil && old.Meta != nil && old.Meta.GetId() != r.spec.GetEntries()[r.index].GetDestinationId() {
+		err = ops.Errorf(ops.ReasonExists,
+			"%s was created or renamed after the restore was requested, and is not replaced", record.FormatSubject(r.to))
+	}
+	return old, err
 }
 
 // dryRun finds conflicts before the data is copied.
@@ -296,6 +311,7 @@ func (r *restorer) applyPlan(ctx context.Context, change func(*argonv1.BackupJob
 			for _, note := range p.notes { // A client may stop watching as soon as the entry is restored.
 				own.Warnings = append(own.Warnings, r.about(note))
 			}
+			own.Entries[r.index].DestinationId = p.workloadID
 			if change != nil {
 				change(own)
 			}

@@ -54,10 +54,16 @@ func (p *plan) notef(format string, args ...any) {
 }
 
 // isCopy reports whether the subject gets another name or project, so that the original may still exist.
-func (r *restorer) isCopy() bool { return !proto.Equal(r.backup.GetSubject(), r.to) }
+func (p *plan) isCopy() bool { return !p.replacesOriginal() && !proto.Equal(p.backup.GetSubject(), p.to) }
+
+// replacesOriginal reports whether the restore replaces the object that was backed up.
+func (p *plan) replacesOriginal() bool {
+	saved := cmp.Or(p.definition.GetApp().GetMeta(), p.definition.GetMachine().GetMeta())
+	return p.old.Meta != nil && p.old.Meta.GetId() == cmp.Or(saved.GetId(), p.backup.GetSubjectId())
+}
 
 func (p *plan) build(st *catalog.State) (err error) {
-	if p.old, err = backupops.Replaced(st, p.to, p.options); err != nil {
+	if p.old, err = p.replaced(st); err != nil {
 		return err
 	}
 	p.workloadID, p.checkpointID = cmp.Or(p.old.Meta.GetId(), catalog.NewID()), catalog.NewID()
@@ -344,7 +350,8 @@ func (p *plan) adaptSpec(st *catalog.State, s *argonv1.MachineSpec) {
 	}
 	for _, nic := range s.GetNetworks() {
 		nic.NetworkId = networkops.NetworkID(st, cmp.Or(p.options.GetNetwork(), nic.GetNetworkId()))
-		if p.to.GetName() != p.backup.GetSubject().GetName() && !p.options.GetKeepAddresses() { // A copy must not attract the original's traffic.
+		renamed := p.isCopy() && p.to.GetName() != p.backup.GetSubject().GetName()
+		if renamed && !p.options.GetKeepAddresses() { // A copy must not attract the original's traffic.
 			nic.Aliases, nic.AllowedIps, nic.AllowedMacs = nil, nil, nil
 		}
 	}

@@ -159,12 +159,8 @@ func (r *restorer) awaitStaged(ctx context.Context) error {
 // awaitLive waits until the volumes of a live restore are filled. They already hold the guest's new
 // writes, so their primaries keep trying whatever becomes of the job.
 func (r *restorer) awaitLive(ctx context.Context) error {
-	restored, err := backups.Find(r.View.State(), r.to)
-	if err != nil {
-		return err
-	}
 	return r.poll(ctx, func(st *catalog.State) (_ bool, err error) {
-		w := backups.OfMachine(st, st.Machines.Get(restored.Meta.GetId())) // The machine may be renamed meanwhile.
+		w := backups.OfMachine(st, st.Machines.Get(r.entry().GetDestinationId()))
 		if w.Meta == nil {
 			return false, errors.New("the machine was removed before its data had been copied")
 		}

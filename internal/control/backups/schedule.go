@@ -93,13 +93,16 @@ func Jobs(st *catalog.State) []*argonv1.BackupJob {
 	})
 }
 
-// Statuses returns the status of each purpose that has a job.
+// Statuses returns the status of each purpose that has a job. It ignores the jobs of earlier subjects and
+// policies of the same names.
 func Statuses(st *catalog.State) map[Purpose]Status {
 	all := map[Purpose]Status{}
 	for _, j := range Jobs(st) {
 		s := all[PurposeOf(j)]
 		switch {
 		case j.GetDryRun():
+		case !MatchesID(j.GetSubjectId(), SubjectID(st, j.GetSubject())):
+		case !MatchesID(j.GetPolicyId(), catalog.Named(&st.BackupPolicies, j.GetPolicy()).GetMeta().GetId()):
 		case record.JobActive(j):
 			s.Active = j
 		case j.GetState() == record.JobSucceeded:
@@ -117,6 +120,7 @@ func PolicyJobs(st *catalog.State, p *argonv1.BackupPolicy) (jobs []*argonv1.Bac
 	for _, s := range Covered(st, p) {
 		jobs = append(jobs, &argonv1.BackupJob{
 			Type: record.JobBackup, Target: p.GetSpec().GetTarget(), Policy: p.GetMeta().GetName(), Subject: s,
+			SubjectId: SubjectID(st, s), PolicyId: p.GetMeta().GetId(),
 			Memory: p.GetSpec().GetMemory() && s.GetKind() == catalog.KindMachine, BytesPerSecond: p.GetSpec().GetBytesPerSecond(),
 		})
 	}

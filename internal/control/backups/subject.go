@@ -90,6 +90,40 @@ func Find(st *catalog.State, s *argonv1.BackupSubject) (w Workload, err error) {
 	return w, nil
 }
 
+// SubjectID returns the ID of the object that has a subject's name, or "" if there is none.
+func SubjectID(st *catalog.State, s *argonv1.BackupSubject) string {
+	switch s.GetKind() {
+	case catalog.KindMachine:
+		return catalog.NamedIn(&st.Machines, s.GetProject(), s.GetName()).GetMeta().GetId()
+	case catalog.KindApp, KindShare:
+		return catalog.NamedIn(&st.Apps, s.GetProject(), s.GetName()).GetMeta().GetId()
+	case catalog.KindVolume:
+		return catalog.NamedIn(&st.Volumes, s.GetProject(), s.GetName()).GetMeta().GetId()
+	}
+	return ""
+}
+
+// SourceOf returns the records that a backup job reads. It never returns a later object of the same name.
+func SourceOf(st *catalog.State, j *argonv1.BackupJob) (Workload, error) {
+	s := j.GetSubject()
+	if !MatchesID(j.GetSubjectId(), SubjectID(st, s)) {
+		return Workload{}, ops.Errorf(ops.ReasonNotFound, "%s was removed or replaced", record.FormatSubject(s))
+	}
+	return Find(st, s)
+}
+
+// MatchesID reports whether a job or a backup has recorded the given ID. The records of earlier versions
+// have no IDs, and match every ID.
+func MatchesID(recorded, id string) bool { return recorded == "" || recorded == id }
+
+// madeBy reports whether a policy, and not an earlier policy of the same name, has made a backup.
+func madeBy(b *argonv1.Backup, policy *argonv1.Meta) bool {
+	if b.GetPolicyId() != "" {
+		return b.GetPolicyId() == policy.GetId()
+	}
+	return b.GetPolicy() == policy.GetName() && !b.GetTime().AsTime().Before(policy.GetCreated().AsTime())
+}
+
 // OfMachine returns a machine with its disks.
 func OfMachine(st *catalog.State, m *argonv1.Machine) Workload {
 	w := Workload{Meta: m.GetMeta(), Machine: m}
@@ -288,7 +322,7 @@ func Expired(st *catalog.State, t *argonv1.BackupTarget, all []*argonv1.Backup, 
 			continue
 		}
 		own := slices.DeleteFunc(slices.Clone(all), func(b *argonv1.Backup) bool {
-			return b.GetClusterId() != st.Cluster.GetId() || b.GetPolicy() != p.GetMeta().GetName()
+			return b.GetClusterId() != st.Cluster.GetId() || !madeBy(b, p.GetMeta())
 		})
 		for _, b := range retention.Expired(own, spec.GetKeep(), zone, t.GetDamagedBackupIds()) {
 			if !b.GetLockedUntil().AsTime().After(now) && !InUse(st, b.GetId()) {

@@ -141,10 +141,10 @@ func (s Backups) latest(ctx context.Context, st *catalog.State, req backupReques
 		return found, err
 	}
 	listings, err := s.list(ctx, st, req.GetTarget(), nil)
-	byCluster := map[string]stored{}
+	byCluster, matches := map[string]stored{}, subjectMatcher(st, subject, listings)
 	for _, l := range listings {
 		err = cmp.Or(err, l.err) // An unreachable target may have a later backup.
-		own := slices.DeleteFunc(l.backups, func(b *argonv1.Backup) bool { return !proto.Equal(b.GetSubject(), subject) })
+		own := slices.DeleteFunc(l.backups, func(b *argonv1.Backup) bool { return !matches(b) })
 		for _, id := range distinct(own, (*argonv1.Backup).GetClusterId) {
 			b := retention.Latest(own, func(b *argonv1.Backup) bool { return b.GetClusterId() == id })
 			if found = byCluster[id]; found.Backup == nil || b.GetTime().AsTime().After(found.GetTime().AsTime()) {
@@ -166,6 +166,22 @@ func (s Backups) latest(ctx context.Context, st *catalog.State, req backupReques
 	return found, err
 }
 
+// isOfObject reports whether a backup is of the object that now has the subject's name.
+func isOfObject(st *catalog.State, b *argonv1.Backup, s *argonv1.BackupSubject) bool {
+	id := b.GetSubjectId()
+	return id != "" && id == backups.SubjectID(st, s) && b.GetSubject().GetKind() == s.GetKind()
+}
+
+// subjectMatcher selects the backups of the object that has the subject's name, under any of its names. If
+// there are none, it selects the backups that were made under the subject's name.
+func subjectMatcher(st *catalog.State, s *argonv1.BackupSubject, listings []listing) func(*argonv1.Backup) bool {
+	ofObject := func(b *argonv1.Backup) bool { return isOfObject(st, b, s) }
+	if slices.ContainsFunc(listings, func(l listing) bool { return slices.ContainsFunc(l.backups, ofObject) }) {
+		return ofObject
+	}
+	return func(b *argonv1.Backup) bool { return proto.Equal(b.GetSubject(), s) }
+}
+
 // distinct returns the sorted values of a field.
 func distinct(list []*argonv1.Backup, field func(*argonv1.Backup) string) (values []string) {
 	for _, b := range list {
@@ -181,7 +197,7 @@ func (s Backups) ListBackups(ctx context.Context, req *argonv1.ListBackupsReques
 	if err != nil {
 		return nil, err
 	}
-	wanted, err := backupFilter(ctx, req)
+	wanted, err := backupFilter(ctx, st, req)
 	if err != nil {
 		return nil, err
 	}
@@ -212,7 +228,9 @@ func (s Backups) ListBackups(ctx context.Context, req *argonv1.ListBackupsReques
 	return res, err
 }
 
-func backupFilter(ctx context.Context, req *argonv1.ListBackupsRequest) (_ func(stored) bool, err error) {
+func backupFilter(
+	ctx context.Context, st *catalog.State, req *argonv1.ListBackupsRequest,
+) (_ func(stored) bool, err error) {
 	project, named := ops.RequestedProject(ctx)
 	var subject *argonv1.BackupSubject
 	if req.GetSubject() != "" {
@@ -220,6 +238,7 @@ func backupFilter(ctx context.Context, req *argonv1.ListBackupsRequest) (_ func(
 	}
 	return func(b stored) bool {
 		inScope := subject == nil && (!named || b.GetSubject().GetProject() == project) || proto.Equal(b.GetSubject(), subject)
+		inScope = inScope || isOfObject(st, b.Backup, subject)
 		return inScope && (req.GetPolicy() == "" || b.GetPolicy() == req.GetPolicy())
 	}, err
 }
@@ -291,6 +310,7 @@ func (s Backups) CreateBackup(ctx context.Context, req *argonv1.CreateBackupRequ
 	}
 	j, err := submit(ctx, s.Parts, t, &argonv1.BackupJob{
 		Type: record.JobBackup, Subject: subject, Memory: req.GetMemory(), BytesPerSecond: req.GetBytesPerSecond(), Comment: req.GetComment(),
+		SubjectId: backups.SubjectID(st, subject),
 	})
 	return &argonv1.CreateBackupResponse{Job: j}, err
 }

@@ -36,17 +36,57 @@ func (s Backups) RestoreBackup(ctx context.Context, req *argonv1.RestoreBackupRe
 	if err != nil {
 		return nil, err
 	}
-	to := &argonv1.BackupSubject{Kind: b.GetSubject().GetKind(), Name: cmp.Or(req.GetNewName(), b.GetSubject().GetName()), Project: b.GetSubject().GetProject()}
-	if project, named := ops.RequestedProject(ctx); named && to.GetKind() != catalog.KindCluster {
-		to.Project = project
+	to, err := destination(ctx, st, b.Backup, req)
+	if err != nil {
+		return nil, err
 	}
 	if err := cmp.Or(checkDestination(st.In(to.GetProject()), to, req.GetOptions()), checkStorage(st, req.GetOptions())); err != nil {
 		return nil, err
 	}
+	entry, options := entryOf(b.Backup), proto.CloneOf(req.GetOptions())
+	entry.DestinationId = backups.SubjectID(st, to)
+	if name := options.GetNetwork(); name != "" {
+		options.Network = tenancy.Network(st.In(to.GetProject()), name).GetMeta().GetId()
+	}
 	j, err := submit(ctx, s.Parts, b.target, &argonv1.BackupJob{
-		Type: record.JobRestore, Subject: to, Options: req.GetOptions(), Entries: []*argonv1.BackupJobEntry{entryOf(b.Backup)},
+		Type: record.JobRestore, Subject: to, Options: options, Entries: []*argonv1.BackupJobEntry{entry},
 	})
 	return &argonv1.RestoreBackupResponse{Job: j}, err
+}
+
+// destination returns the name and the project that a restore gives to a backup's subject.
+func destination(
+	ctx context.Context, st *catalog.State, b *argonv1.Backup, req *argonv1.RestoreBackupRequest,
+) (*argonv1.BackupSubject, error) {
+	from, byID := b.GetSubject(), req.GetName() == b.GetId()
+	to := &argonv1.BackupSubject{Kind: from.GetKind(), Name: from.GetName(), Project: from.GetProject()}
+	if requested, err := backups.ParseSubject(req.GetName(), ""); err == nil {
+		to.Name = requested.GetName()
+	} else if req.GetOptions().GetReplace() {
+		to.Name = currentName(st, b)
+	}
+	to.Name = cmp.Or(req.GetNewName(), to.GetName())
+	project, named := ops.RequestedProject(ctx)
+	if named && to.GetKind() != catalog.KindCluster {
+		to.Project = project
+	}
+	p := st.ProjectByKey(from.GetProject())
+	reused := p != nil && b.GetClusterId() == st.Cluster.GetId() && b.GetProjectId() != p.GetMeta().GetId()
+	if reused && to.GetProject() == from.GetProject() && !(byID && named) { // The name may belong to another tenant.
+		return nil, ops.Errorf(ops.ReasonUnsuitable,
+			"backup %s belongs to an earlier project named %s: specify the backup's ID and the destination project",
+			b.GetId(), from.GetProject())
+	}
+	return to, nil
+}
+
+// currentName returns the name of a backup's subject, which may have been renamed since the backup.
+func currentName(st *catalog.State, b *argonv1.Backup) string {
+	meta := cmp.Or(st.Machines.Get(b.GetSubjectId()).GetMeta(), st.Volumes.Get(b.GetSubjectId()).GetMeta())
+	if meta == nil || meta.GetLabels()[backups.LabelBackup] == backups.Replaced {
+		return b.GetSubject().GetName()
+	}
+	return meta.GetName()
 }
 
 // checkDestination rejects options that do not apply to the subject, and a name that is taken.
@@ -161,6 +201,9 @@ func planRecovery(ctx context.Context, r *repo.Repository, st *catalog.State, re
 		j.Entries = append(j.Entries, entryOf(config))
 	}
 	addEntries(j, definition, slices.DeleteFunc(all, func(b *argonv1.Backup) bool { return b.GetClusterId() != config.GetClusterId() }))
+	for _, e := range j.GetEntries() {
+		e.DestinationId = backups.SubjectID(st, e.GetSubject())
+	}
 	if limitEntries(st, j); len(j.GetEntries()) == 0 {
 		return ops.Errorf(ops.ReasonUnsuitable, "policy %s covered no workload or volume that a drill could check", j.GetPolicy())
 	}
@@ -171,8 +214,14 @@ func planRecovery(ctx context.Context, r *repo.Repository, st *catalog.State, re
 // a tenant can make those, and a recovery restores with the rights of a cluster admin.
 func addEntries(j *argonv1.BackupJob, config *argonv1.BackupDefinition, all []*argonv1.Backup) {
 	bySubject, projectIDs := map[string][]*argonv1.Backup{}, map[string]string{"": record.DefaultProject}
+	coveredNames := map[string]string{}
+	for name, id := range config.GetCoveredIds() {
+		if id != "" {
+			coveredNames[id] = name
+		}
+	}
 	for _, b := range all {
-		name := record.FormatSubject(b.GetSubject())
+		name := cmp.Or(coveredNames[b.GetSubjectId()], record.FormatSubject(b.GetSubject()))
 		bySubject[name] = append(bySubject[name], b)
 	}
 	for _, p := range config.GetProjects() {
@@ -182,7 +231,8 @@ func addEntries(j *argonv1.BackupJob, config *argonv1.BackupDefinition, all []*a
 	for _, subject := range config.GetCovered() {
 		name := record.FormatSubject(subject)
 		b := retention.Latest(bySubject[name], func(b *argonv1.Backup) bool {
-			return b.GetPolicy() != "" && b.GetProjectId() == projectIDs[subject.GetProject()]
+			sameObject := b.GetSubjectId() == "" || backups.MatchesID(config.GetCoveredIds()[name], b.GetSubjectId())
+			return sameObject && b.GetPolicy() != "" && b.GetProjectId() == projectIDs[subject.GetProject()]
 		})
 		if b != nil && slices.ContainsFunc(bySubject[name], func(other *argonv1.Backup) bool {
 			return other.GetProjectId() == b.GetProjectId() && other.GetSequence() > b.GetSequence()
@@ -197,7 +247,9 @@ func addEntries(j *argonv1.BackupJob, config *argonv1.BackupDefinition, all []*a
 		case j.GetType() == record.JobDrill && b.GetAdminOnly():
 			j.Warnings = append(j.Warnings, "skipped "+name+", which cannot be isolated from its server")
 		default:
-			j.Entries = append(j.Entries, entryOf(b))
+			entry := entryOf(b)
+			entry.Subject = subject // The subject may have been renamed since its last backup.
+			j.Entries = append(j.Entries, entry)
 		}
 	}
 	if len(newerManual) > 0 {
