@@ -123,7 +123,9 @@ func TestRecoverRelatedApps(t *testing.T) {
 	c.do("app update member --depends-on seed:completed --no-wait")
 	c.do("backup policy run nightly")
 	other.do("app rm seed --yes")
-	other.contains(other.job("recover").GetWarnings(), "volume data is in use by app web")
+	other.job("recover") // The job waits for the volume, which web is using.
+	other.contains(other.do("app show seed -o json"), "DESIRED_STATE_RUNNING")
+	other.expectPage("/file/data/number", " 3 <nil>")
 }
 
 // TestBackupResumesAfterUpdate checks that a resumed job does not combine old data with a new definition.

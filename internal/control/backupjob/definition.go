@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -71,23 +70,14 @@ func (j *job) warnOfOmissions(c *capture) {
 			j.warnf("volume %s is excluded, and would be restored empty", v.GetMeta().GetName())
 		}
 	}
-	for _, name := range jobVolumeNames(c.App) {
+	for _, name := range backups.MountedNames(c.state, c.App) {
 		v := catalog.Named(&c.state.Volumes, name)
-		if v != nil && !slices.Contains(c.Volumes, v) {
+		if v != nil && !slices.Contains(c.Volumes, v) && c.App.GetSubvolume() == nil {
 			j.warnf("volume %s is not in this backup, because it belongs to another workload", v.GetMeta().GetName())
 		}
 	}
 }
 
-// jobVolumeNames returns the names of the volumes that the tasks of a job mount. It returns nil for a service.
-func jobVolumeNames(g *argonv1.App) (names []string) {
-	for _, mount := range g.GetSpec().GetVolumes() {
-		for task := range min(g.GetSpec().GetJob().GetTasks(), math.MaxUint16) { // g may be from a backup, and not yet validated.
-			names = append(names, apps.VolumeName(mount, task+1))
-		}
-	}
-	return names
-}
 
 // definitionVersion returns a value that changes with the parts of a workload's definition on which its
 // data may depend, such as its image and its secrets.

@@ -121,7 +121,8 @@ func startProblem(st *catalog.State, w backups.Workload, needsAgent bool) string
 	return ""
 }
 
-// removeDrill removes the job's temporary projects with everything in them.
+// removeDrill removes the job's temporary projects with everything in them. It also tries to remove the
+// projects that ended drills have left behind.
 func (j *job) removeDrill(ctx context.Context) error {
 	st, err := j.CurrentState(ctx)
 	if err != nil {
@@ -129,11 +130,17 @@ func (j *job) removeDrill(ctx context.Context) error {
 	}
 	var failures []error
 	for p := range st.Projects.Values() {
-		if name := p.GetMeta().GetName(); p.GetMeta().GetLabels()[backups.LabelDrill] == j.id {
-			j.meter.set("removing the copies", 0, 0)
-			if err := j.removeProject(ops.WithProject(ctx, name), st.In(name)); err != nil {
-				failures = append(failures, ops.Errorf(ops.ReasonBusy, "remove the drill's project %s: %w", name, err))
-			}
+		name, owner := p.GetMeta().GetName(), p.GetMeta().GetLabels()[backups.LabelDrill]
+		if owner == "" || owner != j.id && record.JobActive(st.BackupJobs.Get(owner)) {
+			continue
+		}
+		j.meter.set("removing the copies", 0, 0)
+		switch err := j.removeProject(ops.WithProject(ctx, name), st.In(name)); {
+		case err == nil:
+		case owner == j.id:
+			failures = append(failures, ops.Errorf(ops.ReasonBusy, "remove the drill's project %s: %w", name, err))
+		default:
+			j.warnf("remove project %s of an earlier drill: %v", name, err)
 		}
 	}
 	return errors.Join(failures...)

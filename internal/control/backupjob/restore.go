@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -208,6 +209,9 @@ func (r *restorer) load(ctx context.Context) (err error) {
 // records covers their content.
 func checkDefinition(kind string, d *argonv1.BackupDefinition) error {
 	isApp := d.GetApp().GetMeta() != nil && d.GetApp().GetSpec().GetTemplate().GetContainer() != nil && d.GetCheckpoint() == nil
+	if s := d.GetApp().GetSpec(); s.GetJob() != nil { // A job's tasks are enumerated before its spec is validated.
+		isApp = isApp && s.GetJob().GetTasks() <= math.MaxUint16 && s.GetInstances() == 0 && !s.GetEverywhere()
+	}
 	valid := map[string]bool{
 		catalog.KindCluster: len(d.GetVolumes()) == 0,
 		catalog.KindVolume:  len(d.GetVolumes()) == 1 && d.GetMachine() == nil && d.GetApp() == nil && d.GetCheckpoint() == nil,

@@ -36,18 +36,24 @@ func inStages(entries []*restorer) [][]*restorer {
 }
 
 // requires reports whether another app must be restored first. An app can join only an existing
-// messaging group, and a job would create an empty volume in place of one that has yet to be restored.
+// messaging group, and a job would create an empty volume in place of a volume in the other app's backup.
 func (r *restorer) requires(other *restorer) bool {
 	if other == r || other.to.GetKind() != catalog.KindApp || other.to.GetProject() != r.to.GetProject() {
 		return false
 	}
 	spec := r.definition.GetApp().GetSpec()
+	if spec.GetTemplate().GetContainer().GetMessagingGroup() == other.to.GetName() {
+		return true
+	}
+	if spec.GetJob() == nil {
+		return false
+	}
 	for _, mount := range spec.GetVolumes() {
 		for _, v := range other.definition.GetVolumes() {
-			if spec.GetJob() != nil && apps.MatchesVolume(mount, v.GetMeta().GetName()) {
+			if apps.MatchesVolume(mount, v.GetMeta().GetName()) {
 				return true
 			}
 		}
 	}
-	return spec.GetTemplate().GetContainer().GetMessagingGroup() == other.to.GetName()
+	return false
 }

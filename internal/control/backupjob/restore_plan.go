@@ -259,7 +259,7 @@ func (p *plan) app(st *catalog.State) (err error) {
 	case saved.GetDesired() != desiredRunning || p.options.GetStopped():
 	case job != nil && job.GetSchedule() == "" && !p.isAwaited():
 		p.notef("the job is stopped, so that it does not run a second time")
-	case p.lacksVolume(st, saved):
+	case job != nil && p.lacksVolume(st, saved):
 		p.notef("the job is stopped, because it mounts a volume that is not in its backup: starting the job creates that volume empty, unless you restore the volume first")
 	default:
 		g.Desired = desiredRunning
@@ -276,13 +276,7 @@ func (p *plan) app(st *catalog.State) (err error) {
 	p.adaptSpec(st, g.GetSpec().GetTemplate())
 	p.instanceAddresses(st, g)
 	p.leaveMissingGroup(st, g.GetSpec().GetTemplate().GetContainer())
-	err = appops.PlanRestore(st, p.txn, p.old.App, g, p.Now())
-	if reasonOf(err) == ops.ReasonInUse && g.GetSpec().GetJob() != nil && g.GetDesired() == desiredRunning {
-		p.notef("the job is stopped, and the apps that depend on it wait until you start it: %v", err)
-		g.Desired = desiredStopped
-		return appops.PlanRestore(st, p.txn, p.old.App, g, p.Now())
-	}
-	return err
+	return appops.PlanRestore(st, p.txn, p.old.App, g, p.Now())
 }
 
 // leaveMissingGroup takes a new app out of a messaging group whose owner neither exists nor is being restored.
@@ -299,7 +293,7 @@ func (p *plan) leaveMissingGroup(st *catalog.State, c *argonv1.Container) {
 
 // lacksVolume reports whether a job mounts a volume that neither its backup nor the cluster has.
 func (p *plan) lacksVolume(st *catalog.State, saved *argonv1.App) bool {
-	return slices.ContainsFunc(jobVolumeNames(saved), func(name string) bool {
+	return slices.ContainsFunc(backups.MountedNames(st, saved), func(name string) bool {
 		return catalog.Named(&st.Volumes, p.volumeName(name)) == nil
 	})
 }

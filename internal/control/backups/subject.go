@@ -15,7 +15,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -141,72 +140,6 @@ func isUserVolume(v *argonv1.Volume) bool {
 	return !v.GetRemoving() && v.GetCheckpointId() == "" && v.GetBackupJobId() == "" && v.GetTemporaryFor() == nil
 }
 
-// appVolumes returns the volumes of an app's instances. A volume that several apps mount in turn is
-// part of only one of them.
-func appVolumes(st *catalog.State, g *argonv1.App) (list []*argonv1.Volume) {
-	for _, mount := range g.GetSpec().GetVolumes() {
-		for _, v := range mountedVolumes(st, g, mount) {
-			if !slices.Contains(list, v) && ownsVolume(st, g, v) {
-				list = append(list, v)
-			}
-		}
-	}
-	return list
-}
-
-// mountedVolumes returns the volumes that match one mount of an app. It includes those of instances that
-// are gone because of a drain or a scale-down, since they get their data back when they return.
-func mountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume) (list []*argonv1.Volume) {
-	prefix, _, perInstance := strings.Cut(mount.GetName(), apps.InstancePlaceholder)
-	if !perInstance {
-		if v := catalog.NamedIn(&st.Volumes, g.GetMeta().GetProject(), prefix); v != nil {
-			list = append(list, v)
-		}
-		return list
-	}
-	for name, v := range ops.ByNames(&st.InProjectOf(g).Volumes, prefix)("") {
-		ofMachine := slices.ContainsFunc(slices.Collect(st.MachinesOf(v.GetMeta().GetId())), func(m *argonv1.Machine) bool { return m.GetInstanceOf() == nil })
-		if apps.MatchesVolume(mount, name) && isUserVolume(v) && !ofMachine {
-			list = append(list, v)
-		}
-	}
-	return list
-}
-
-func isService(g *argonv1.App) bool { return g.GetSpec().GetJob() == nil }
-
-// ownsVolume reports whether a volume that matches one of g's mounts is backed up with g. A current
-// instance takes precedence over an absent one, and then a service over a job. The older app wins a tie.
-func ownsVolume(st *catalog.State, g *argonv1.App, v *argonv1.Volume) bool {
-	id, name := g.GetMeta().GetId(), v.GetMeta().GetName()
-	for m := range st.MachinesOf(v.GetMeta().GetId()) { // The usual case needs no search through all apps.
-		if user := st.Apps.Get(m.GetInstanceOf().GetAppId()); user != nil && isService(user) && matchesVolume(user, name) {
-			return user.GetMeta().GetId() == id
-		}
-	}
-	st = st.InProjectOf(g)
-	mounting := apps.Mounting(st, name)
-	precedence := func(app *argonv1.App) (n int) {
-		if slices.Contains(mounting, app) {
-			n += 2
-		}
-		if isService(app) {
-			n++
-		}
-		return n
-	}
-	for other := range st.Apps.InProject() {
-		if matchesVolume(other, name) && cmp.Or(precedence(other)-precedence(g), cmp.Compare(id, other.GetMeta().GetId())) > 0 {
-			return false
-		}
-	}
-	return true
-}
-
-func matchesVolume(g *argonv1.App, volume string) bool {
-	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool { return apps.MatchesVolume(mount, volume) })
-}
-
 // Data returns the volumes whose content a backup stores.
 func (w Workload) Data() []*argonv1.Volume {
 	return slices.DeleteFunc(slices.Clone(w.Volumes), func(v *argonv1.Volume) bool { return Excluded(v) && v.GetMeta() != w.Meta })
@@ -243,7 +176,7 @@ type candidate struct {
 // candidates returns all machines, apps and shares, and the volumes that belong to none of them.
 func candidates(st *catalog.State) (list []candidate) {
 	const removed = argonv1.DesiredState_DESIRED_STATE_REMOVED
-	owned := map[*argonv1.Volume]bool{}
+	owned, owners := map[*argonv1.Volume]bool{}, volumeOwners{}
 	add := func(kind string, r record.Named, wanted bool, volumes []*argonv1.Volume) {
 		for _, v := range volumes {
 			owned[v] = true
@@ -258,7 +191,7 @@ func candidates(st *catalog.State) (list []candidate) {
 		}
 	}
 	for g := range st.Apps.Values() {
-		add(record.AppNoun(g), g, g.GetDesired() != removed && !isMount(g) && g.GetSubvolume().GetBackupJobId() == "", appVolumes(st, g))
+		add(record.AppNoun(g), g, g.GetDesired() != removed && !isMount(g) && g.GetSubvolume().GetBackupJobId() == "", owners.volumesOf(st, g))
 	}
 	for v := range st.Volumes.Values() {
 		add(catalog.KindVolume, v, isUserVolume(v) && !owned[v] && v.GetMeta().GetLabels()[LabelBackup] != Replaced, nil)

@@ -67,6 +67,9 @@ func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppReque
 	if err := cmp.Or(ops.SetLabels(record.AppNoun(g), g.GetMeta(), req.GetLabels(), nil), planApp(st, g)); err != nil {
 		return err
 	}
+	if err := checkJobCanRun(st, g); err != nil {
+		return err
+	}
 	// Write the oldest server's record too. Every transaction that publishes ports writes that
 	// record, so two such transactions conflict if they run concurrently. See planMachine.
 	txn.Create(g).Put(proto.CloneOf(ops.OldestServer(st)))

@@ -110,10 +110,29 @@ func checkVolumeUser(st *catalog.State, g *argonv1.App, volume string, user *arg
 				return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another volume", is, volume, resourceOf(other))
 			}
 		}
-	case st.Apps.Has(id), g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_STOPPED, job.GetSchedule() != "", listsApp(owner.GetSpec().GetDependsOn(), is.Name):
-		// The job need not run now. Its next run waits for the volume.
-	case owner.GetSpec().GetJob() == nil && owner.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING:
-		return ops.Errorf(ops.ReasonInUse, "%s: volume %s is in use by %s: stop that app first, or use a clone of the volume", is, volume, resourceOf(owner))
+	}
+	return nil
+}
+
+// checkJobCanRun rejects a new job that should run at once, but whose volume a running service holds. An
+// existing or restored job waits for the volume instead.
+func checkJobCanRun(st *catalog.State, g *argonv1.App) error {
+	if job := g.GetSpec().GetJob(); job == nil || job.GetSchedule() != "" {
+		return nil
+	}
+	is := resourceOf(g)
+	for _, mount := range g.GetSpec().GetVolumes() {
+		v, ok := ops.ByName(&st.Volumes, apps.VolumeName(mount, 1))
+		if !ok {
+			continue
+		}
+		owner := st.Apps.Get(volumeops.MachineUsing(st, v).GetInstanceOf().GetAppId())
+		serving := owner.GetSpec().GetJob() == nil && owner.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING
+		if serving && !listsApp(owner.GetSpec().GetDependsOn(), is.Name) {
+			return ops.Errorf(ops.ReasonInUse,
+				"%s: volume %s is in use by %s: stop that app first, or use a clone of the volume",
+				is, v.GetMeta().GetName(), resourceOf(owner))
+		}
 	}
 	return nil
 }

@@ -1,0 +1,116 @@
+package backups
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// appVolumes returns the volumes of an app's instances. A volume that several apps mount in turn is
+// part of only one of them.
+func appVolumes(st *catalog.State, g *argonv1.App) []*argonv1.Volume { return volumeOwners{}.volumesOf(st, g) }
+
+// volumeOwners caches the results of strongestClaims for one state, by project.
+type volumeOwners map[string]map[*argonv1.Volume]claim
+
+// claim is an app's claim to a volume that matches one of its mounts.
+type claim struct {
+	appID      string
+	precedence int
+}
+
+func (o volumeOwners) volumesOf(st *catalog.State, g *argonv1.App) (list []*argonv1.Volume) {
+	for _, mount := range g.GetSpec().GetVolumes() {
+		for _, v := range mountedVolumes(st, g, mount) {
+			if !slices.Contains(list, v) && o.owns(st, g, v) {
+				list = append(list, v)
+			}
+		}
+	}
+	return list
+}
+
+// owns reports whether a volume that matches one of g's mounts is backed up with g.
+func (o volumeOwners) owns(st *catalog.State, g *argonv1.App, v *argonv1.Volume) bool {
+	id, project := g.GetMeta().GetId(), g.GetMeta().GetProject()
+	for m := range st.MachinesOf(v.GetMeta().GetId()) { // The usual case needs no search through all apps.
+		user := st.Apps.Get(m.GetInstanceOf().GetAppId())
+		if user != nil && isService(user) && matchesVolume(user, v.GetMeta().GetName()) {
+			return user.GetMeta().GetId() == id
+		}
+	}
+	if o[project] == nil {
+		o[project] = strongestClaims(st.In(project))
+	}
+	strongest, claimed := o[project][v]
+	return !claimed || strongest.appID == id
+}
+
+// strongestClaims returns the owner of each app volume in the selected project. A current instance takes
+// precedence over an absent instance, and then a service over a job. The older app wins a tie.
+func strongestClaims(st *catalog.State) map[*argonv1.Volume]claim {
+	claims := map[*argonv1.Volume]claim{}
+	for g := range st.Apps.InProject() {
+		current := MountedNames(st, g)
+		for _, mount := range g.GetSpec().GetVolumes() {
+			for _, v := range mountedVolumes(st, g, mount) {
+				c := claim{appID: g.GetMeta().GetId(), precedence: 1}
+				if _, found := slices.BinarySearch(current, v.GetMeta().GetName()); found {
+					c.precedence += 2
+				}
+				if isService(g) {
+					c.precedence++
+				}
+				if cmp.Or(c.precedence-claims[v].precedence, cmp.Compare(claims[v].appID, c.appID)) > 0 {
+					claims[v] = c
+				}
+			}
+		}
+	}
+	return claims
+}
+
+// MountedNames returns the sorted names of the volumes that an app's spec calls for. g may be nil.
+func MountedNames(st *catalog.State, g *argonv1.App) (names []string) {
+	for _, mount := range g.GetSpec().GetVolumes() {
+		if !strings.Contains(mount.GetName(), apps.InstancePlaceholder) {
+			names = append(names, mount.GetName())
+			continue
+		}
+		for _, slot := range apps.Slots(st, g) {
+			names = append(names, apps.VolumeName(mount, slot.Number))
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// mountedVolumes returns the volumes that match one mount of an app. It includes those of instances that
+// are gone because of a drain or a scale-down, since they get their data back when they return.
+func mountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume) (list []*argonv1.Volume) {
+	prefix, _, perInstance := strings.Cut(mount.GetName(), apps.InstancePlaceholder)
+	if !perInstance {
+		if v := catalog.NamedIn(&st.Volumes, g.GetMeta().GetProject(), prefix); v != nil {
+			list = append(list, v)
+		}
+		return list
+	}
+	for name, v := range ops.ByNames(&st.InProjectOf(g).Volumes, prefix)("") {
+		ofMachine := slices.ContainsFunc(slices.Collect(st.MachinesOf(v.GetMeta().GetId())), func(m *argonv1.Machine) bool { return m.GetInstanceOf() == nil })
+		if apps.MatchesVolume(mount, name) && isUserVolume(v) && !ofMachine {
+			list = append(list, v)
+		}
+	}
+	return list
+}
+
+func isService(g *argonv1.App) bool { return g.GetSpec().GetJob() == nil }
+
+func matchesVolume(g *argonv1.App, volume string) bool {
+	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool { return apps.MatchesVolume(mount, volume) })
+}
