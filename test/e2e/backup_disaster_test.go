@@ -53,6 +53,9 @@ func checkShop(c *backupCluster, n int) {
 	c.expectPage("/file/data/after", after)
 	c.expectPage("/add", "2")
 	c.contains(c.do("firewall ls"), "no-ssh")
+	if rule := c.do("firewall show no-ssh"); !strings.Contains(rule, "web-1") || strings.Contains(rule, "no machine") {
+		c.t.Errorf("the rule does not apply to the restored instance:\n%s", rule)
+	}
 }
 
 // TestBackupApp runs a drill, restores an app in place, and recovers it in another cluster.

@@ -12,12 +12,12 @@ import (
 	"github.com/argon-cluster/argon/internal/backup/backend"
 )
 
-// The inventory tells a removed backup from one whose manifest is missing (B3). It consists of empty
+// The inventory distinguishes a removed backup from a missing manifest (B3). It consists of empty
 // objects: an entry for each backup, and a tombstone for each recently removed backup.
 const (
 	inventoryDir    = "inventory"
 	tombstoneSuffix = ".removed"
-	// inventoryMarker tells an empty inventory from a missing one.
+	// inventoryMarker distinguishes an empty inventory from a missing one.
 	inventoryMarker = inventoryDir + "/complete"
 )
 

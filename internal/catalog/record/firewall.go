@@ -72,3 +72,13 @@ func HasNIC(s *argonv1.MachineSpec, networkID string) bool {
 		return nic.GetNetworkId() == networkID
 	})
 }
+
+// NetworksOf returns the IDs of the networks in which a spec has a NIC.
+func NetworksOf(s *argonv1.MachineSpec) (ids []string) {
+	for _, nic := range s.GetNetworks() {
+		if id := nic.GetNetworkId(); id != "" && !slices.Contains(ids, id) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}

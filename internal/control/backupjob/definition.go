@@ -78,7 +78,6 @@ func (j *job) warnOfOmissions(c *capture) {
 	}
 }
 
-
 // definitionVersion returns a value that changes with the parts of a workload's definition on which its
 // data may depend, such as its image and its secrets.
 func definitionVersion(st *catalog.State, w backups.Workload) string {
@@ -152,6 +151,9 @@ func permanent[R record.Named](st *catalog.State, records *catalog.Records[R]) [
 }
 
 func referencedMachines(st *catalog.State, d *argonv1.BackupDefinition) (list []*argonv1.Meta) {
+	for m := range st.InstancesOf(d.GetApp().GetMeta().GetId()) { // A later rule may name any instance.
+		list = append(list, m.GetMeta())
+	}
 	for _, r := range apply.References(&argonv1.BackupDefinition{FirewallRules: d.GetFirewallRules(), FloatingIps: d.GetFloatingIps()}) {
 		if meta := st.Machines.Get(r.Name).GetMeta(); meta != nil && !slices.Contains(list, meta) {
 			list = append(list, meta)

@@ -59,7 +59,7 @@ func (r *restorer) createProject(ctx context.Context) error {
 	if err != nil || !r.isDrill() || backups.InDrill(st, r.to.GetProject()) {
 		return err
 	}
-	return r.createRecord(ctx, &argonv1.Project{
+	return r.addProject(ctx, &argonv1.Project{
 		Meta: &argonv1.Meta{Name: r.to.GetProject(), Labels: map[string]string{backups.LabelDrill: r.id}},
 		Spec: &argonv1.ProjectSpec{Description: "Temporary project of backup job " + r.spec.GetMeta().GetName()},
 	})

@@ -46,10 +46,8 @@ type restoreJob struct {
 	*job
 	options *argonv1.RestoreOptions
 	entries []*restorer
-	// shared serializes the creation of objects that several entries may need, and guards rules.
+	// shared serializes the creation of objects that several entries may need.
 	shared sync.Mutex
-	// rules holds the firewall rules and floating IPs that wait for their machines.
-	rules []pendingRule
 }
 
 // restorer restores one backup.
@@ -100,7 +98,9 @@ func (j *job) restoreEntries(ctx context.Context, created func(*restoreJob) erro
 			return err
 		}
 	}
-	r.finishRules(ctx)
+	if err := r.forEach(ctx, ofKinds(r.entries, catalog.KindCluster), (*restorer).restoreFloatingIPs); err != nil {
+		return err
+	}
 	if err := created(r); err != nil || !r.options.GetLive() {
 		return err
 	}
@@ -251,11 +251,10 @@ func (r *restorer) restore(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
+	case r.entry().GetRestored():
+		return nil
 	case r.to.GetKind() == catalog.KindCluster:
 		return r.restoreCluster(ctx)
-	case r.entry().GetRestored():
-		r.resumeRules(ctx, st)
-		return nil
 	case r.spec.GetType() == record.JobRecover && st.ProjectByKey(r.to.GetProject()).GetMeta().GetId() != r.backup.GetProjectId():
 		return otherProjectError(r.to.GetProject())
 	}
@@ -276,7 +275,6 @@ func (r *restorer) restore(ctx context.Context) error {
 			return err
 		}
 	}
-	r.createRules(ctx)
 	return nil
 }
 

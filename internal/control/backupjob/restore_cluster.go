@@ -6,12 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/apply"
 	"github.com/argon-cluster/argon/internal/control/notify"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/accessops"
@@ -30,6 +32,7 @@ func (r *restorer) restoreCluster(ctx context.Context) error {
 	err := cmp.Or(
 		restoreEach(ctx, r, catalog.KindProject, d.GetProjects(), r.restoreProject),
 		restoreEach(ctx, r, catalog.KindNetwork, d.GetNetworks(), r.restoreNetwork),
+		restoreEach(ctx, r, "firewall rule", d.GetFirewallRules(), r.restoreRule),
 		restoreEach(ctx, r, catalog.KindProject, d.GetProjects(), r.shareNetworks),
 		restoreEach(ctx, r, catalog.KindGroup, d.GetGroups(), r.restoreGroup),
 		restoreEach(ctx, r, catalog.KindUser, d.GetUsers(), r.restoreUser),
@@ -42,17 +45,27 @@ func (r *restorer) restoreCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.shared.Lock()
-	defer r.shared.Unlock()
-	for _, rule := range d.GetFirewallRules() {
-		r.addRule(rule.GetMeta().GetProject(), rule)
-	}
-	for _, ip := range d.GetFloatingIps() {
-		r.addRule(ip.GetMeta().GetProject(), ip)
-	}
-	r.rules = slices.DeleteFunc(r.rules, func(rule pendingRule) bool { return !r.isSavedProject(r.View.State(), rule.project) })
-	r.createRulesLocked(ctx)
 	return r.update(ctx, r.markRestored)
+}
+
+// instanceTimeout is how long floating IPs wait for the controller to create the instances of restored apps.
+const instanceTimeout = 10 * time.Second
+
+// restoreFloatingIPs creates the missing floating IPs. Their workloads must have been restored.
+func (r *restorer) restoreFloatingIPs(ctx context.Context) error {
+	names, deadline := r.savedNames(), time.Now().Add(instanceTimeout)
+	restore := func(ctx context.Context, _ *catalog.State, saved *argonv1.FloatingIP) error {
+		req := &argonv1.CreateFloatingIPRequest{Name: saved.GetMeta().GetName(), Spec: proto.CloneOf(saved.GetSpec())}
+		apply.Rename(req, func(ref apply.Reference) string { return cmp.Or(names[ref.Name], ref.Name) })
+		return r.poll(ctx, func(*catalog.State) (bool, error) {
+			_, err := networkops.FloatingIPs{Parts: r.Parts}.CreateFloatingIP(ctx, req)
+			if err != nil && reasonOf(err) != ops.ReasonExists && time.Now().Before(deadline) {
+				return false, nil
+			}
+			return true, err
+		})
+	}
+	return restoreEach(ctx, r, "floating IP", r.definition.GetFloatingIps(), restore)
 }
 
 // restoreEach calls restore for each record, in the record's project. It returns only transient errors.
@@ -77,11 +90,10 @@ func restoreEach[R record.Named](ctx context.Context, r *restorer, kind string, 
 	})
 }
 
-// createRecord creates a record without further validation.
-func (j *job) createRecord(ctx context.Context, saved catalog.Record) error {
-	return j.Update(ctx, func(_ *catalog.State, txn *catalog.Txn) error {
-		txn.Create(saved)
-		return nil
+// addProject creates a project without a default network.
+func (j *job) addProject(ctx context.Context, p *argonv1.Project) error {
+	return j.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		return accessops.PlanCreateProject(st, txn, p)
 	})
 }
 
@@ -90,10 +102,7 @@ func (r *restorer) restoreProject(ctx context.Context, _ *catalog.State, saved *
 	p := &argonv1.Project{Meta: &argonv1.Meta{Id: saved.GetMeta().GetId(), Name: saved.GetMeta().GetName()}, Spec: &argonv1.ProjectSpec{}}
 	proto.Merge(p.Spec, saved.GetSpec())
 	p.Spec.NetworkIds = nil
-	if err := ops.CheckName(catalog.KindProject, p.GetMeta().GetName()); err != nil {
-		return err
-	}
-	return r.createRecord(ctx, p)
+	return r.addProject(ctx, p)
 }
 
 // shareNetworks gives a project that this job has created its access to bridged networks.
@@ -158,8 +167,8 @@ func (r *restorer) restoreUser(ctx context.Context, st *catalog.State, saved *ar
 	u.Meta, u.Spec.Roles, u.Spec.Disabled = &argonv1.Meta{Id: catalog.NewID(), Name: name}, r.ownRoles(st, u.GetSpec().GetRoles()), true
 	r.notef("restored users are disabled: review and enable them")
 	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		if txn.Create(u); !u.GetTotpEnabled() {
-			return nil
+		if err := accessops.PlanCreateUser(st, txn, u); err != nil || !u.GetTotpEnabled() {
+			return err
 		}
 		value := r.internalSecret(accessops.TOTPSecretName(saved))
 		if value == "" {
@@ -198,8 +207,14 @@ func (r *restorer) restoreNotifier(ctx context.Context, _ *catalog.State, saved 
 	return err
 }
 
-func (r *restorer) restoreDevicePool(ctx context.Context, _ *catalog.State, saved *argonv1.DevicePool) error {
-	_, err := deviceops.Pools{Parts: r.Parts}.CreateDevicePool(ctx, &argonv1.CreateDevicePoolRequest{Name: saved.GetMeta().GetName(), Spec: saved.GetSpec()})
+// restoreDevicePool drops the grants to projects that are not the saved ones.
+func (r *restorer) restoreDevicePool(ctx context.Context, st *catalog.State, saved *argonv1.DevicePool) error {
+	spec := cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.DevicePoolSpec{})
+	spec.Projects = slices.DeleteFunc(spec.Projects, func(name string) bool {
+		return !r.isSavedProject(st, record.ProjectKey(name))
+	})
+	req := &argonv1.CreateDevicePoolRequest{Name: saved.GetMeta().GetName(), Spec: spec}
+	_, err := deviceops.Pools{Parts: r.Parts}.CreateDevicePool(ctx, req)
 	return err
 }
 

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -15,25 +14,19 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
-	"github.com/argon-cluster/argon/internal/control/apply"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/secretops"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
-	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// This file creates the networks, images, secrets and rules that a workload needs. It never changes an
+// This file creates the networks, images and secrets that a workload needs. It never changes an
 // object that something else may use.
 
-const (
-	// ruleTimeout is how long firewall rules and floating IPs wait for the instances to which they refer.
-	ruleTimeout = 10 * time.Second
-	// kindAppImage is the kind of a reference to a container image. See apply.References.
-	kindAppImage = "app image"
-)
+// kindAppImage is the kind of a reference to a container image. See apply.References.
+const kindAppImage = "app image"
 
 func (r *restorer) createDependencies(ctx context.Context) error {
 	r.shared.Lock()
@@ -74,49 +67,39 @@ func (r *restorer) neededNetworks() []*argonv1.Network {
 	return list
 }
 
+// findNetwork returns the saved network if the project can use it, and otherwise its namesake or nil.
+func findNetwork(st *catalog.State, saved *argonv1.Network) *argonv1.Network {
+	return cmp.Or(tenancy.Network(st, saved.GetMeta().GetId()), tenancy.Network(st, saved.GetMeta().GetName()))
+}
+
 // createNetwork creates a network with its firewall rules, unless the project has one of that name.
-func (r *restorer) createNetwork(ctx context.Context, st *catalog.State, saved *argonv1.Network) error {
-	name := saved.GetMeta().GetName()
-	r.names[ops.Resource{Kind: catalog.KindNetwork, Name: saved.GetMeta().GetId()}] = name
-	n := tenancy.Network(st, name)
-	if n == nil {
+func (r *restorer) createNetwork(ctx context.Context, st *catalog.State, saved *argonv1.Network) (err error) {
+	if findNetwork(st, saved) == nil {
 		if err := r.newNetwork(ctx, saved); err != nil {
 			return ops.PrefixError("create a network for the workload", err)
 		}
+		if st, err = r.CurrentState(ctx); err != nil {
+			return err
+		}
 	}
-	if n == nil || r.createdDuringJob(n) { // An earlier attempt may have created the network, but not its rules.
-		r.restoreRules(ctx, saved)
+	n, id, name := findNetwork(st, saved), saved.GetMeta().GetId(), saved.GetMeta().GetName()
+	if n.GetMeta().GetId() != id && isIsolated(saved) && !isIsolated(n) {
+		return ops.Errorf(ops.ReasonUnsuitable,
+			"network %s is isolated in the backup, but not here: choose a network with --network", name)
 	}
-	return nil
+	r.names[ops.Resource{Kind: catalog.KindNetwork, Name: id}] = n.GetMeta().GetId()
+	// An earlier attempt may have created the network, but not its rules. A recovery takes the rules from the
+	// cluster's configuration.
+	if r.spec.GetType() != record.JobRestore || !r.createdDuringJob(n) {
+		return nil
+	}
+	return eachWithState(ctx, r.Parts, r.savedRules(saved), r.restoreRule)
 }
+
+func isIsolated(n *argonv1.Network) bool { return n.GetSpec().GetOverlay().GetIsolated() }
 
 func (j *job) createdDuringJob(r record.Named) bool {
 	return r.GetMeta().GetCreatedRevision() > j.spec.GetMeta().GetCreatedRevision()
-}
-
-// restoreRules creates or queues the firewall rules of a new network. A recovery takes them from the
-// cluster's configuration instead. The caller must hold r.shared.
-func (r *restorer) restoreRules(ctx context.Context, saved *argonv1.Network) {
-	if r.spec.GetType() != record.JobRestore {
-		return
-	}
-	for _, rule := range r.definition.GetFirewallRules() {
-		if rule.GetSpec().GetNetworkId() == saved.GetMeta().GetId() {
-			r.addRule(r.to.GetProject(), rule)
-		}
-	}
-	r.createRulesLocked(ctx)
-}
-
-// resumeRules creates the firewall rules that were pending when an earlier attempt ended.
-func (r *restorer) resumeRules(ctx context.Context, st *catalog.State) {
-	r.shared.Lock()
-	defer r.shared.Unlock()
-	for _, saved := range r.neededNetworks() {
-		if r.createdDuringJob(tenancy.Network(st, saved.GetMeta().GetName())) {
-			r.restoreRules(ctx, saved)
-		}
-	}
 }
 
 // newNetwork creates a network with its former subnets if possible, and otherwise with free ones.
@@ -190,62 +173,4 @@ func (r *restorer) createSecret(ctx context.Context, st *catalog.State, saved *a
 		}
 	}
 	return ops.Errorf(ops.ReasonExists, "secret %s and its restored copy both have other values: remove the copy", original)
-}
-
-// pendingRule is a firewall rule or a floating IP that has not been created yet.
-type pendingRule struct {
-	project string
-	// saved refers to networks and machines by name.
-	saved catalog.Record
-	err   error
-}
-
-// addRule queues a firewall rule or a floating IP. The caller must hold r.shared.
-func (r *restorer) addRule(project string, saved catalog.Record) {
-	names := map[string]string{}
-	for _, n := range r.definition.GetNetworks() {
-		names[n.GetMeta().GetId()] = n.GetMeta().GetName()
-	}
-	for _, m := range r.definition.GetMachines() {
-		names[m.GetId()] = m.GetName()
-	}
-	if r.to.GetKind() == catalog.KindMachine {
-		names[r.definition.GetMachine().GetMeta().GetId()] = r.to.GetName()
-	}
-	saved = proto.CloneOf(saved)
-	apply.Rename(saved, func(ref apply.Reference) string { return cmp.Or(names[ref.Name], ref.Name) })
-	r.rules = append(r.rules, pendingRule{project: project, saved: saved})
-}
-
-// createRules creates the pending rules whose machines exist.
-func (r *restoreJob) createRules(ctx context.Context) {
-	r.shared.Lock()
-	defer r.shared.Unlock()
-	r.createRulesLocked(ctx)
-}
-
-func (r *restoreJob) createRulesLocked(ctx context.Context) {
-	if r.spec.GetRestricted() {
-		ctx = ops.WithCaller(ctx, ops.Caller{})
-	}
-	for i, rule := range r.rules {
-		switch ctx := ops.WithProject(ctx, rule.project); saved := rule.saved.(type) {
-		case *argonv1.FirewallRule:
-			_, r.rules[i].err = networkops.Firewall{Parts: r.Parts}.CreateFirewallRule(ctx, &argonv1.CreateFirewallRuleRequest{Name: saved.GetMeta().GetName(), Spec: saved.GetSpec()})
-		case *argonv1.FloatingIP:
-			_, r.rules[i].err = networkops.FloatingIPs{Parts: r.Parts}.CreateFloatingIP(ctx, &argonv1.CreateFloatingIPRequest{Name: saved.GetMeta().GetName(), Spec: saved.GetSpec()})
-		}
-	}
-	r.rules = slices.DeleteFunc(r.rules, func(rule pendingRule) bool { return rule.err == nil || reasonOf(rule.err) == ops.ReasonExists })
-}
-
-// finishRules gives the controller time to create the instances of apps, and reports the rules that
-// still cannot be created.
-func (r *restoreJob) finishRules(ctx context.Context) {
-	for deadline := time.Now().Add(ruleTimeout); len(r.rules) > 0 && time.Now().Before(deadline) && backoff.Sleep(ctx, reportInterval) == nil; {
-		r.createRules(ctx)
-	}
-	for _, rule := range r.rules {
-		r.warnf("firewall rule or floating IP %s was not restored: %v", record.QualifiedName(rule.saved.(record.Named)), rule.err)
-	}
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
-	"github.com/argon-cluster/argon/internal/control/ops/backupops"
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
@@ -54,7 +53,9 @@ func (p *plan) notef(format string, args ...any) {
 }
 
 // isCopy reports whether the subject gets another name or project, so that the original may still exist.
-func (p *plan) isCopy() bool { return !p.replacesOriginal() && !proto.Equal(p.backup.GetSubject(), p.to) }
+func (p *plan) isCopy() bool {
+	return !p.replacesOriginal() && !proto.Equal(p.backup.GetSubject(), p.to)
+}
 
 // replacesOriginal reports whether the restore replaces the object that was backed up.
 func (p *plan) replacesOriginal() bool {
@@ -208,6 +209,9 @@ func (p *plan) machine(st *catalog.State) (err error) {
 		}
 	}
 	p.adaptSpec(st, m.GetSpec())
+	if err := p.keepRestrictions(st, m.GetMeta(), m.GetSpec()); err != nil {
+		return err
+	}
 	p.dropMissing(st, m.GetSpec())
 	// With a new identity, cloud-init runs again and configures the new MAC addresses.
 	if m.OriginalId = ""; p.chooseAddresses(st, m.GetMeta(), m.GetSpec().GetNetworks()) {
@@ -219,9 +223,14 @@ func (p *plan) machine(st *catalog.State) (err error) {
 		m.Run.Desired, m.Status.State = desiredRunning, argonv1.MachineState_MACHINE_STATE_PENDING
 	}
 	if p.definition.GetCheckpoint() == nil {
-		return machineops.PlanRestore(st, p.txn, p.old.Machine, m)
+		err = machineops.PlanRestore(st, p.txn, p.old.Machine, m)
+	} else {
+		err = p.machineWithMemory(st, m)
 	}
-	return p.machineWithMemory(st, m)
+	if err != nil {
+		return err
+	}
+	return p.firewall(st, []*argonv1.Machine{m}, networkops.Successors{saved.GetMeta().GetId(): p.workloadID})
 }
 
 // machineWithMemory restores a machine as if it had been suspended.
@@ -274,9 +283,16 @@ func (p *plan) app(st *catalog.State) (err error) {
 		return err
 	}
 	p.adaptSpec(st, g.GetSpec().GetTemplate())
+	if err := p.keepRestrictions(st, g.GetMeta(), g.GetSpec().GetTemplate()); err != nil {
+		return err
+	}
 	p.instanceAddresses(st, g)
 	p.leaveMissingGroup(st, g.GetSpec().GetTemplate().GetContainer())
-	return appops.PlanRestore(st, p.txn, p.old.App, g, p.Now())
+	if err := appops.PlanRestore(st, p.txn, p.old.App, g, p.Now()); err != nil {
+		return err
+	}
+	instances, successors := p.instances(st, g)
+	return p.firewall(st, instances, successors)
 }
 
 // leaveMissingGroup takes a new app out of a messaging group whose owner neither exists nor is being restored.

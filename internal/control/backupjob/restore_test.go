@@ -101,3 +101,13 @@ func TestRestoreOrder(t *testing.T) {
 		t.Errorf("got stages %v, want %s", got, want)
 	}
 }
+
+func TestServiceWarnsOfOmittedVolume(t *testing.T) {
+	st, j := opstest.NewState("a"), &job{}
+	opstest.PutVolume(st, "data", "a")
+	g := &argonv1.App{Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "data"}}}}
+	j.warnOfOmissions(&capture{state: st, Workload: backups.Workload{App: g}})
+	if len(j.warnings) != 1 {
+		t.Errorf("got warnings %q, want one about the volume", j.warnings)
+	}
+}

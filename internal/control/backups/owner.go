@@ -13,7 +13,9 @@ import (
 
 // appVolumes returns the volumes of an app's instances. A volume that several apps mount in turn is
 // part of only one of them.
-func appVolumes(st *catalog.State, g *argonv1.App) []*argonv1.Volume { return volumeOwners{}.volumesOf(st, g) }
+func appVolumes(st *catalog.State, g *argonv1.App) []*argonv1.Volume {
+	return volumeOwners{}.volumesOf(st, g)
+}
 
 // volumeOwners caches the results of strongestClaims for one state, by project.
 type volumeOwners map[string]map[*argonv1.Volume]claim
@@ -101,7 +103,9 @@ func mountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume)
 		return list
 	}
 	for name, v := range ops.ByNames(&st.InProjectOf(g).Volumes, prefix)("") {
-		ofMachine := slices.ContainsFunc(slices.Collect(st.MachinesOf(v.GetMeta().GetId())), func(m *argonv1.Machine) bool { return m.GetInstanceOf() == nil })
+		ofMachine := slices.ContainsFunc(slices.Collect(st.MachinesOf(v.GetMeta().GetId())), func(m *argonv1.Machine) bool {
+			return m.GetInstanceOf() == nil
+		})
 		if apps.MatchesVolume(mount, name) && isUserVolume(v) && !ofMachine {
 			list = append(list, v)
 		}
@@ -112,5 +116,7 @@ func mountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume)
 func isService(g *argonv1.App) bool { return g.GetSpec().GetJob() == nil }
 
 func matchesVolume(g *argonv1.App, volume string) bool {
-	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool { return apps.MatchesVolume(mount, volume) })
+	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool {
+		return apps.MatchesVolume(mount, volume)
+	})
 }

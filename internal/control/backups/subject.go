@@ -191,7 +191,8 @@ func candidates(st *catalog.State) (list []candidate) {
 		}
 	}
 	for g := range st.Apps.Values() {
-		add(record.AppNoun(g), g, g.GetDesired() != removed && !isMount(g) && g.GetSubvolume().GetBackupJobId() == "", owners.volumesOf(st, g))
+		wanted := g.GetDesired() != removed && !isMount(g) && g.GetSubvolume().GetBackupJobId() == ""
+		add(record.AppNoun(g), g, wanted, owners.volumesOf(st, g))
 	}
 	for v := range st.Volumes.Values() {
 		add(catalog.KindVolume, v, isUserVolume(v) && !owned[v] && v.GetMeta().GetLabels()[LabelBackup] != Replaced, nil)

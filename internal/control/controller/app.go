@@ -175,6 +175,7 @@ func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem strin
 	}
 	a.Why = fmt.Sprintf("app %s: create instance %d", g.GetMeta().GetName(), place.Number)
 	a.Create = append(a.Create, m)
+	a.Put = append(a.Put, rulesAwaiting(p.st, m)...)
 	p.ledger.PutMachine(m)
 	p.act(a)
 	return ""

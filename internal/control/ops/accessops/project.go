@@ -22,19 +22,12 @@ import (
 // CreateProject creates a project and, if the servers support networks, its default network.
 func (s Access) CreateProject(ctx context.Context, req *argonv1.CreateProjectRequest) (*argonv1.CreateProjectResponse, error) {
 	name := req.GetName()
-	if err := ops.CheckName(catalog.KindProject, name); err != nil {
-		return nil, err
-	}
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		if st.ProjectByKey(record.ProjectKey(name)) != nil {
+		if name != "" && st.ProjectByKey(record.ProjectKey(name)) != nil {
 			return ops.AlreadyExists(catalog.KindProject, name)
 		}
 		p := &argonv1.Project{Meta: &argonv1.Meta{Name: name}, Spec: cmp.Or(proto.CloneOf(req.GetSpec()), &argonv1.ProjectSpec{})}
-		if err := planProject(st, txn, nil, p); err != nil {
-			return err
-		}
-		txn.Create(p)
-		return nil
+		return PlanCreateProject(st, txn, p)
 	})
 	if err != nil {
 		return nil, err
@@ -47,6 +40,18 @@ func (s Access) CreateProject(ctx context.Context, req *argonv1.CreateProjectReq
 		}
 	}
 	return res, nil
+}
+
+// PlanCreateProject validates a new project, and adds it to a transaction.
+func PlanCreateProject(st *catalog.State, txn *catalog.Txn, p *argonv1.Project) error {
+	if err := ops.CheckName(catalog.KindProject, p.GetMeta().GetName()); err != nil {
+		return err
+	}
+	if err := planProject(st, txn, nil, p); err != nil {
+		return err
+	}
+	txn.Create(p)
+	return nil
 }
 
 // planProject validates and normalizes the spec of p, whose previous record is old.

@@ -56,11 +56,7 @@ func (s Access) CreateUser(ctx context.Context, req *argonv1.CreateUserRequest) 
 			return ops.AlreadyExists(catalog.KindUser, name)
 		}
 		u := &argonv1.User{Meta: &argonv1.Meta{Name: name}, Spec: cmp.Or(proto.CloneOf(req.GetSpec()), &argonv1.UserSpec{}), PasswordHash: hash}
-		if err := planUser(st, txn, u.GetSpec()); err != nil {
-			return err
-		}
-		txn.Create(u)
-		return nil
+		return PlanCreateUser(st, txn, u)
 	})
 	if err != nil {
 		return nil, err
@@ -194,4 +190,13 @@ func Account(ctx context.Context, p *ops.Parts, name string) (*argonv1.User, err
 		return nil, ops.NotFound(catalog.KindUser, name)
 	}
 	return u, nil
+}
+
+// PlanCreateUser validates the spec of a new user, and adds the user to a transaction.
+func PlanCreateUser(st *catalog.State, txn *catalog.Txn, u *argonv1.User) error {
+	if err := planUser(st, txn, u.GetSpec()); err != nil {
+		return err
+	}
+	txn.Create(u)
+	return nil
 }

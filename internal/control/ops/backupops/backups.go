@@ -215,7 +215,8 @@ func (s Backups) ListBackups(ctx context.Context, req *argonv1.ListBackupsReques
 			res.Warnings = append(res.Warnings, l.err.Error())
 		}
 		if len(l.unreadable) > 0 && ops.IsClusterAdmin(ctx, st) {
-			res.Warnings = append(res.Warnings, fmt.Sprintf("target %s has a missing or damaged manifest for %s", l.target.GetMeta().GetName(), describe.Names(kindBackup, l.unreadable)))
+			res.Warnings = append(res.Warnings, fmt.Sprintf("target %s has a missing or damaged manifest for %s",
+				l.target.GetMeta().GetName(), describe.Names(kindBackup, l.unreadable)))
 		}
 		for _, b := range l.backups {
 			all = append(all, stored{b, l.target})

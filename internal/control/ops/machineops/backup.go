@@ -32,7 +32,8 @@ func PlanRestore(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) e
 	}
 	s.Networks = machines.Interfaces(m.GetMeta().GetId(), s.GetNetworks(), nil)
 	err := cmp.Or(networkops.JoinNetworks(st, m), networkops.CheckPortsRoutable(st, m),
-		CheckShares(st, ops.Resource{Kind: "machine", Name: name}, s, nil), checkPlatform(m, false), claimBootImages(st, txn, m))
+		CheckShares(st, ops.Resource{Kind: "machine", Name: name}, s, nil), checkPlatform(m, false),
+		checkBoot(st, m), networkops.CheckFloatingIPsRoutable(st, m), claimBootImages(st, txn, m))
 	if err == nil && s.GetContainer() != nil {
 		err = setMachineApp(st, txn, m, m)
 	}

@@ -263,7 +263,17 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED // it may have been detached and trusted since the checkpoint
 		txn.Put(v)
 	}
+	if networkops.JoinsNetwork(m.GetSpec(), record.AsStarted(c.GetMachine()).GetSpec()) {
+		return ops.Errorf(ops.ReasonUnsuitable, "%s has left a network since checkpoint %s: join that network first",
+			ops.Resource{Kind: "machine", Name: name}, checkpoint)
+	}
 	restoreCheckpointSpec(m, c)
+	if err := networkops.CheckMACsFree(st, name, m.GetSpec().GetNetworks()); err != nil {
+		return err
+	}
+	if err := networkops.JoinNetworks(st, m); err != nil { // Another machine may have one of the addresses now.
+		return err
+	}
 	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId()}
 	// Write the checkpoint's record, so that a concurrent removal of the checkpoint conflicts with
 	// this transaction.
@@ -274,7 +284,7 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 // restoreCheckpointSpec gives a machine the configuration that the checkpoint's memory image
 // expects.
 func restoreCheckpointSpec(m *argonv1.Machine, c *argonv1.Checkpoint) {
-	was := record.AsStarted(c.GetMachine())
+	was := proto.CloneOf(record.AsStarted(c.GetMachine()))
 	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(), was.GetSpec().GetVolumeIds()
 	m.Run.Detaching = nil
 	m.Spec.HugePageBytes = was.GetSpec().GetHugePageBytes() // The restored memory size must be a multiple of it.
@@ -371,6 +381,7 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
 	}
 	restoreCheckpointSpec(m, c)
+	ops.InheritLabels(m.GetMeta(), source.GetMeta()) // Firewall rules select machines by label.
 	m.Spec.ServerLabels = source.GetSpec().GetServerLabels()
 	m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), networkops.CloneInterfaces(m.GetSpec().GetNetworks()), nil)
 	if err := networkops.JoinNetworks(st, m); err != nil {
@@ -394,6 +405,9 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
 	}
 	txn.Create(m).Put(proto.CloneOf(c))
+	if err := networkops.InheritDenyRules(st, txn, source, m); err != nil {
+		return nil, err
+	}
 	return m, checkCanResume(st, m)
 }
 

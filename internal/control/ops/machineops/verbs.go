@@ -177,6 +177,9 @@ func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.Co
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
 	}
 	txn.Create(m)
+	if err := networkops.InheritDenyRules(st, txn, source, m); err != nil {
+		return nil, err
+	}
 	if req.GetStopped() {
 		return m, nil
 	}

@@ -149,7 +149,10 @@ func RuleView(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRuleV
 	if r == nil {
 		return nil
 	}
-	v := &argonv1.FirewallRuleView{Rule: r, Network: networkOf(st, r), From: formatPeers(st, r.GetSpec().GetFrom()), To: formatPeers(st, r.GetSpec().GetTo())}
+	v := &argonv1.FirewallRuleView{
+		Rule: r, Network: networkOf(st, r),
+		From: formatPeers(st, r, r.GetSpec().GetFrom()), To: formatPeers(st, r, r.GetSpec().GetTo()),
+	}
 	machines, others := record.Sides(r.GetSpec())
 	in := ops.SortByName(st.MachinesIn(r.GetSpec().GetNetworkId()))
 	for _, m := range in {
@@ -162,7 +165,8 @@ func RuleView(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRuleV
 	}
 	if !slices.ContainsFunc(in, func(m *argonv1.Machine) bool { return record.MatchesPeers(others, m) }) && len(others) > 0 {
 		if outside := record.PeerSubnets(others); len(outside) == 0 {
-			v.InactiveReasons = append(v.InactiveReasons, "no machine in the network matches "+strings.Join(formatPeers(st, others), ", "))
+			v.InactiveReasons = append(v.InactiveReasons,
+				"no machine in the network matches "+strings.Join(formatPeers(st, r, others), ", "))
 		} else if why := unreachableSubnetsReason(st, r, outside); why != "" {
 			v.InactiveReasons = append(v.InactiveReasons, why)
 		}
@@ -217,11 +221,15 @@ func overlayContaining(st *catalog.State, p netip.Prefix) *argonv1.Network {
 
 // formatPeers formats a firewall rule's sources or destinations in CLI syntax. A machine that has
 // been removed appears without a name.
-func formatPeers(st *catalog.State, side []*argonv1.FirewallPeer) (list []string) {
+func formatPeers(st *catalog.State, r *argonv1.FirewallRule, side []*argonv1.FirewallPeer) (list []string) {
 	for _, p := range side {
 		switch id := p.GetMachineId(); {
+		case st.Machines.Has(id) && st.Machines.Get(id).GetMeta().GetProject() == r.GetMeta().GetProject():
+			list = append(list, st.Machines.Get(id).GetMeta().GetName())
+		case st.Machines.Has(id):
+			list = append(list, "a machine of another project")
 		case id != "":
-			list = append(list, cmp.Or(st.Machines.Get(id).GetMeta().GetName(), "a removed machine"))
+			list = append(list, cmp.Or(record.PendingInstanceName(id), "a removed machine"))
 		case p.GetLabel() != "":
 			list = append(list, "label:"+p.GetLabel())
 		default:
@@ -235,18 +243,34 @@ func formatPeers(st *catalog.State, side []*argonv1.FirewallPeer) (list []string
 // nil if it finds none. It compares sources, destinations and ports only literally.
 func shadowedBy(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRule {
 	s := r.GetSpec()
-	covers := func(wide, narrow []*argonv1.FirewallPeer) bool {
-		return len(wide) == 0 || len(narrow) > 0 && !slices.ContainsFunc(narrow, func(n *argonv1.FirewallPeer) bool {
-			return !slices.ContainsFunc(wide, func(w *argonv1.FirewallPeer) bool { return proto.Equal(w, n) })
-		})
-	}
 	for other := range st.RulesFor(s.GetNetworkId()) {
 		o := other.GetSpec()
-		all := o.GetProtocol() == argonv1.FirewallProtocol_FIREWALL_PROTOCOL_UNSPECIFIED && len(o.GetPorts()) == 0
-		alike := proto.Equal(&argonv1.FirewallRuleSpec{Protocol: o.GetProtocol(), Ports: o.GetPorts()}, &argonv1.FirewallRuleSpec{Protocol: s.GetProtocol(), Ports: s.GetPorts()})
-		if o.GetPriority() < s.GetPriority() && o.GetEgress() == s.GetEgress() && (all || alike) && covers(o.GetFrom(), s.GetFrom()) && covers(o.GetTo(), s.GetTo()) {
+		wide, _ := record.Sides(o)
+		narrow, _ := record.Sides(s)
+		if o.GetPriority() < s.GetPriority() && CoversTraffic(o, s) && coversPeers(wide, narrow) {
 			return other
 		}
 	}
 	return nil
+}
+
+// CoversTraffic reports whether one rule matches all traffic that another matches, for a machine to which
+// both apply. It compares peers and ports only literally.
+func CoversTraffic(wide, narrow *argonv1.FirewallRuleSpec) bool {
+	service := func(s *argonv1.FirewallRuleSpec) proto.Message {
+		return &argonv1.FirewallRuleSpec{Protocol: s.GetProtocol(), Ports: s.GetPorts()}
+	}
+	_, widePeers := record.Sides(wide)
+	_, narrowPeers := record.Sides(narrow)
+	return wide.GetEgress() == narrow.GetEgress() && coversPeers(widePeers, narrowPeers) &&
+		(proto.Size(service(wide)) == 0 || proto.Equal(service(wide), service(narrow)))
+}
+
+func coversPeers(wide, narrow []*argonv1.FirewallPeer) bool {
+	uncovered := func(p *argonv1.FirewallPeer) bool { return !containsPeer(wide, p) }
+	return len(wide) == 0 || len(narrow) > 0 && !slices.ContainsFunc(narrow, uncovered)
+}
+
+func containsPeer(list []*argonv1.FirewallPeer, p *argonv1.FirewallPeer) bool {
+	return slices.ContainsFunc(list, func(other *argonv1.FirewallPeer) bool { return proto.Equal(other, p) })
 }

@@ -113,9 +113,9 @@ func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewal
 			return ops.Invalidf("%s: sources and destinations must be given as addresses: Argon does not know the addresses of other hosts in network %s", is, n.GetMeta().GetName())
 		}
 	}
-	before := slices.Concat(old.GetFrom(), old.GetTo())
+	before := record.Peers(old)
 	for _, p := range slices.Concat(machines, others) {
-		if slices.ContainsFunc(before, func(had *argonv1.FirewallPeer) bool { return proto.Equal(had, p) }) {
+		if containsPeer(before, p) {
 			continue
 		}
 		if err := checkFirewallPeer(st, is, n, p); err != nil {

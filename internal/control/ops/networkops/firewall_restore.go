@@ -1,0 +1,96 @@
+package networkops
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// This file keeps firewall rules effective for clones and restored workloads, which have new IDs.
+
+// Successors maps the ID of a machine or an instance to the ID of its clone or its restored record.
+type Successors map[string]string
+
+// InheritRules adds the successors to the deny rules that name their originals in a network. If takeOver is
+// set, a successor whose original is not in the network instead replaces the original in all rules.
+func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID string, takeOver bool) error {
+	absent := func(p *argonv1.FirewallPeer) bool { return IsAbsent(st, p, networkID) }
+	for old := range st.RulesFor(networkID) {
+		r := proto.CloneOf(old)
+		for _, side := range []*[]*argonv1.FirewallPeer{&r.Spec.From, &r.Spec.To} {
+			var added []*argonv1.FirewallPeer
+			for _, p := range *side {
+				switch next := record.MachinePeer(s[p.GetMachineId()]); {
+				case next.GetMachineId() == "" || containsPeer(*side, next):
+				case takeOver && absent(p):
+					p.Kind = next.GetKind()
+				case record.Denies(r.GetSpec()):
+					added = append(added, next)
+				}
+			}
+			if len(*side)+len(added) > maxRulePeers {
+				*side = slices.DeleteFunc(*side, absent)
+			}
+			*side = append(*side, added...)
+		}
+		if proto.Equal(old, r) {
+			continue
+		}
+		if err := checkRule(st, r, r.GetSpec()); err != nil {
+			return err
+		}
+		txn.Put(r)
+	}
+	return nil
+}
+
+// InheritDenyRules adds a clone to the deny rules that name its source. The clone must be in txn.
+func InheritDenyRules(st *catalog.State, txn *catalog.Txn, source, clone *argonv1.Machine) error {
+	st, _ = txn.Preview(st)
+	s := Successors{source.GetMeta().GetId(): clone.GetMeta().GetId()}
+	for _, id := range record.NetworksOf(clone.GetSpec()) {
+		if err := s.InheritRules(st, txn, id, false); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// JoinsNetwork reports whether next has a NIC in a network, or in user mode, where current has none.
+func JoinsNetwork(current, next *argonv1.MachineSpec) bool {
+	return slices.ContainsFunc(next.GetNetworks(), func(nic *argonv1.NetworkInterface) bool {
+		return !record.HasNIC(current, nic.GetNetworkId())
+	})
+}
+
+// IsAbsent reports whether a peer names a machine that was removed or is not in the network.
+func IsAbsent(st *catalog.State, p *argonv1.FirewallPeer, networkID string) bool {
+	id := p.GetMachineId()
+	return id != "" && record.PendingInstanceName(id) == "" && !record.HasNIC(st.Machines.Get(id).GetSpec(), networkID)
+}
+
+// PlanRestoredRule validates a rule from a backup, and adds it to a transaction. The rule may name machines
+// that have not been restored yet.
+func PlanRestoredRule(st *catalog.State, txn *catalog.Txn, name string, spec *argonv1.FirewallRuleSpec) error {
+	if err := ops.CheckName("rule", name); err != nil {
+		return err
+	}
+	n, ok := ops.ByNameOrID(st, &st.Networks, spec.GetNetworkId())
+	if !ok {
+		return ops.NotFound("network", spec.GetNetworkId())
+	}
+	r := &argonv1.FirewallRule{Meta: st.NewMeta(name), Spec: spec}
+	machines := slices.DeleteFunc(record.Peers(spec), func(p *argonv1.FirewallPeer) bool {
+		return p.GetMachineId() == ""
+	})
+	if err := checkRule(st, r, &argonv1.FirewallRuleSpec{To: machines}); err != nil {
+		return err
+	}
+	txn.Create(r).Touch(proto.CloneOf(n)).Touch(proto.CloneOf(ops.OldestServer(st))) // See CreateFirewallRule.
+	return nil
+}

@@ -1,0 +1,253 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backup/repo"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/control/backupjob"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// backupSite runs real backup jobs on volumes without data, for an editor in the project shop.
+type backupSite struct {
+	*tenants
+	shop actor
+}
+
+type emptyVolumes struct{ ops.Volumes }
+
+func (emptyVolumes) OpenSnapshot(string, uint32, uint32) (ops.SnapshotView, error) {
+	return emptySnapshot{}, nil
+}
+
+type emptySnapshot struct{ ops.SnapshotView }
+
+func (emptySnapshot) Changed(uint64, int64, int64, int64, []byte) error { return nil }
+func (emptySnapshot) Close() error                                      { return nil }
+
+func newBackupSite(t *testing.T) backupSite {
+	t.Parallel()
+	w := newTenants(t)
+	w.root.ok("CreateBackupTarget", `{"name": "t", "spec": {"url": %q, "projects": ["shop"]}, "recoveryKey": %q}`,
+		t.TempDir(), repo.NewKey().Encode())
+	parts := *w.parts
+	parts.Volumes = emptyVolumes{}
+	var running sync.WaitGroup
+	running.Go(func() { _ = backupjob.Runner{Parts: &parts}.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+	return backupSite{w, w.member("editor", authz.Editor, "shop")}
+}
+
+func (w backupSite) current(project string) *catalog.State {
+	st, err := w.parts.CurrentState(w.t.Context())
+	w.must(err)
+	return st.In(project)
+}
+
+// runJobs runs the queued jobs. They must fail with the given text, or succeed if the text is empty.
+func (w backupSite) runJobs(failure string) {
+	w.t.Helper()
+	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
+	defer cancel()
+	for id, j := range w.current("").BackupJobs.All() {
+		if !record.JobActive(j) {
+			continue
+		}
+		j = proto.CloneOf(j)
+		j.State, j.ServerId = record.JobRunning, "A"
+		w.must(w.store.BackupJobs.Put(ctx, j))
+		st, err := w.parts.Await(ctx, func(st *catalog.State) bool { return !record.JobActive(st.BackupJobs.Get(id)) })
+		j = st.BackupJobs.Get(id)
+		failed := j.GetState() != record.JobSucceeded
+		if err != nil || failed != (failure != "") || !strings.Contains(j.GetResult(), failure) {
+			w.t.Fatalf("got job %v, %v; want failure %q", j, err, failure)
+		}
+	}
+}
+
+func (w backupSite) run(a actor, method, format string, args ...any) {
+	w.t.Helper()
+	a.ok(method, format, args...)
+	w.runJobs("")
+}
+
+// drop deletes the volume and the machine of a name, as the controller would.
+func (w backupSite) drop(name string) {
+	st := w.current("shop")
+	if m := catalog.Named(&st.Machines, name); m != nil {
+		w.must(w.store.Machines.Delete(w.t.Context(), m))
+	}
+	w.must(w.store.Volumes.Delete(w.t.Context(), catalog.Named(&st.Volumes, name)))
+}
+
+func (w backupSite) addVolume(name string) {
+	w.shop.ok("CreateVolume", `{"name": %q, "sizeBytes": 1048576}`, name)
+}
+
+func (w backupSite) addMachine(by actor, spec string) {
+	by.ok("CreateMachine", `{"name": "db", "stopped": true, "diskBytes": 1048576, "spec": {%s}}`, spec)
+}
+
+func (w backupSite) addRule(by actor, name, network, action, more string) {
+	by.ok("CreateFirewallRule", `{"name": %q, "spec": {"networkId": %q, "action": "FIREWALL_ACTION_%s" %s}}`,
+		name, network, action, more)
+}
+
+// expectRules compares the actions of the rules that apply to a machine, in the order of their evaluation.
+func (w backupSite) expectRules(project, machine, want string) {
+	w.t.Helper()
+	st := w.current(project)
+	m, actions := catalog.Named(&st.Machines, machine), map[uint32]string{}
+	for r := range st.RulesFor(m.GetSpec().GetNetworks()[0].GetNetworkId()) {
+		if targets, _ := record.Sides(r.GetSpec()); record.MatchesPeers(targets, m) {
+			actions[r.GetSpec().GetPriority()] = record.FormatEnum(r.GetSpec().GetAction())
+		}
+	}
+	var got []string
+	for _, priority := range slices.Sorted(maps.Keys(actions)) {
+		got = append(got, actions[priority])
+	}
+	if strings.Join(got, " ") != want {
+		w.t.Errorf("machine %s/%s has the rules %q, want %q", project, machine, got, want)
+	}
+}
+
+func TestRestoreKeepsDenyRules(t *testing.T) {
+	w := newBackupSite(t)
+	shop, lab := w.root.in("shop"), w.root.in("lab")
+	shop.ok("CreateNetwork", `{"name": "back"}`)
+	w.addMachine(shop, `"networks": [{"networkId": "back"}]`)
+	w.addRule(shop, "sql", "back", "ALLOW", `, "to": [{"machineId": "db"}], "ports": [{"first": 5432}]`)
+	w.addRule(shop, "rest", "back", "DENY", `, "to": [{"machineId": "db"}]`)
+	w.addRule(lab, "rest", "default", "ALLOW", "")
+	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
+
+	shop.ok("CopyMachine", `{"name": "db", "copy": "clone", "stopped": true}`)
+	w.expectRules("shop", "clone", "deny")
+	w.run(shop, "RestoreBackup", `{"name": "machine/db", "newName": "copy"}`)
+	w.expectRules("shop", "copy", "deny")
+	w.run(lab, "RestoreBackup", `{"name": "machine/shop/db"}`)
+	w.expectRules("lab", "db", "allow deny")
+	w.run(lab, "RestoreBackup", `{"name": "machine/shop/db", "newName": "moved", "options": {"network": "default"}}`)
+	w.expectRules("lab", "moved", "deny allow")
+	for _, want := range []string{"allow deny", "deny"} { // In the second round, no rule names the saved ID.
+		w.drop("db")
+		w.run(shop, "RestoreBackup", `{"name": "machine/db"}`)
+		w.expectRules("shop", "db", want)
+	}
+}
+
+func TestRestoreGrantsNoWithdrawnAccess(t *testing.T) {
+	w := newBackupSite(t)
+	admin := w.root.in("shop")
+	admin.ok("CreateNetwork", `{"name": "back"}`)
+	w.addMachine(admin, `"networks": [{"networkId": "default"}], "ports": [{"clusterPort": 80, "guestPort": 80}]`)
+	w.run(admin, "CreateBackup", `{"name": "machine/db"}`)
+	w.drop("db")
+	w.shop.ok("RestoreBackup", `{"name": "machine/db"}`)
+	w.runJobs("needs port 80")
+
+	w.addMachine(admin, `"networks": [{"networkId": "back"}]`)
+	admin.ok("SetMachine", `{"name": "db", "labels": {"zone": "closed"}}`)
+	w.addRule(admin, "closed", "back", "DENY", `, "to": [{"label": "zone=closed"}]`)
+	w.run(admin, "RestoreBackup", `{"name": "machine/db", "options": {"replace": true}}`)
+	w.expectRules("shop", "db", "deny")
+	st := w.current("shop")
+	if ports := catalog.Named(&st.Machines, "db").GetSpec().GetPorts(); len(ports) > 0 {
+		t.Errorf("the restore published %v", ports)
+	}
+	if record.Trusted(catalog.Named(&st.Volumes, "db")) {
+		t.Error("the restored disk is trusted")
+	}
+}
+
+func TestRestoreKeepsIsolation(t *testing.T) {
+	w := newBackupSite(t)
+	w.shop.ok("CreateNetwork", `{"name": "back", "spec": {"overlay": {"isolated": true}}}`)
+	w.addMachine(w.root.in("shop"), `"networks": [{"networkId": "back"}]`)
+	w.run(w.shop, "CreateBackup", `{"name": "machine/db"}`)
+	w.root.in("lab").ok("CreateNetwork", `{"name": "back"}`)
+	w.root.in("lab").ok("RestoreBackup", `{"name": "machine/shop/db"}`)
+	w.runJobs("is isolated in the backup")
+}
+
+func TestBackupsFollowIdentity(t *testing.T) {
+	w := newBackupSite(t)
+	const policy = `{"name": "p", "spec": {"schedule": "@yearly", "keep": {"last": 1}}}`
+	backUp := func(volume string) (id string) {
+		w.run(w.root, "RunBackupPolicy", `{"name": "p"}`)
+		return w.shop.ok("GetBackup", `{"name": "volume/%s"}`, volume).get("id")
+	}
+	w.root.ok("CreateBackupPolicy", policy)
+	w.addVolume("data")
+	ofRemoved := backUp("data")
+	w.drop("data")
+	w.addVolume("data")
+	beforeRename := backUp("data")
+	w.shop.ok("GetBackup", `{"name": %q}`, ofRemoved)
+
+	w.shop.ok("SetVolume", `{"name": "data", "newName": "renamed"}`)
+	w.shop.ok("GetBackup", `{"name": "volume/renamed"}`)
+	ofRemovedPolicy := backUp("renamed")
+	w.shop.fails("not_found", "GetBackup", `{"name": %q}`, beforeRename)
+
+	w.root.ok("RemoveBackupPolicy", `{"name": "p"}`)
+	w.root.ok("CreateBackupPolicy", policy)
+	backUp("renamed")
+	w.shop.ok("GetBackup", `{"name": %q}`, ofRemovedPolicy)
+}
+
+func TestBackupJobsIgnoreNamesakes(t *testing.T) {
+	w := newBackupSite(t)
+	w.addVolume("data")
+	w.run(w.shop, "CreateBackup", `{"name": "volume/data"}`)
+	for _, tc := range []struct{ method, request, failure string }{
+		{"CreateBackup", `{"name": "volume/data"}`, "was removed or replaced"},
+		{"RestoreBackup", `{"name": "volume/data", "options": {"replace": true}}`, "is not replaced"},
+	} {
+		w.shop.ok(tc.method, "%s", tc.request)
+		w.drop("data")
+		w.addVolume("data")
+		w.runJobs(tc.failure)
+	}
+
+	w.root.ok("CreateProject", `{"name": "old"}`)
+	old := w.root.in("old")
+	old.ok("CreateVolume", `{"name": "data", "sizeBytes": 1048576}`)
+	w.run(old, "CreateBackup", `{"name": "volume/data"}`)
+	w.must(w.store.Volumes.Delete(t.Context(), catalog.Named(&w.current("old").Volumes, "data")))
+	old.ok("RestoreBackup", `{"name": "volume/data"}`)
+	w.root.ok("RemoveProject", `{"name": "old"}`)
+	w.root.ok("CreateProject", `{"name": "old"}`)
+	w.runJobs("project old was removed")
+	old.fails("an earlier project", "RestoreBackup", `{"name": "volume/data"}`)
+}
+
+func TestCheckpointGrantsNoWithdrawnAccess(t *testing.T) {
+	w := checkpointed(t)
+	w.machine(func(m *argonv1.Machine) {
+		m.Meta.Labels, m.Spec.Networks[0].NetworkId = map[string]string{"zone": "closed"}, "quarantine"
+	})
+	_, err := call(t, w.machines.ResumeMachine, &argonv1.ResumeMachineRequest{Name: "web", Checkpoint: "then"})
+	if !strings.Contains(fmt.Sprint(err), "has left a network") {
+		t.Errorf("resume: got %v, want a refusal", err)
+	}
+	req := &argonv1.CloneMachineRequest{Name: "web", Checkpoint: "then", Clone: "clone"}
+	res, err := call(t, w.machines.CloneMachine, req)
+	if labels := res.GetMachine().GetMachine().GetMeta().GetLabels(); labels["zone"] != "closed" {
+		t.Errorf("the clone has the labels %v, %v; want the labels of its source", labels, err)
+	}
+}
