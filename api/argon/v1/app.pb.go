@@ -223,7 +223,9 @@ type App struct {
 	Subvolume *Subvolume `protobuf:"bytes,20,opt,name=subvolume,proto3" json:"subvolume,omitempty"`
 	// The dependency that delays the app's start, such as "app db to become healthy". Empty if the app
 	// is not waiting. See AppSpec.depends_on.
-	WaitingFor    string `protobuf:"bytes,21,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	WaitingFor string `protobuf:"bytes,21,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	// Set if the app was not created by a cluster admin. Its instances inherit Machine.restricted.
+	Restricted    bool `protobuf:"varint,30,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -354,6 +356,13 @@ func (x *App) GetWaitingFor() string {
 		return x.WaitingFor
 	}
 	return ""
+}
+
+func (x *App) GetRestricted() bool {
+	if x != nil {
+		return x.Restricted
+	}
+	return false
 }
 
 // Subvolume is the CephFS subvolume that holds a share's files. The cluster's leader makes Ceph match it.
@@ -1157,7 +1166,7 @@ var File_argon_v1_app_proto protoreflect.FileDescriptor
 
 const file_argon_v1_app_proto_rawDesc = "" +
 	"\n" +
-	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa0\x04\n" +
+	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc0\x04\n" +
 	"\x03App\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x120\n" +
@@ -1175,7 +1184,10 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\rupdate_paused\x18\f \x01(\bR\fupdatePaused\x121\n" +
 	"\tsubvolume\x18\x14 \x01(\v2\x13.argon.v1.SubvolumeR\tsubvolume\x12\x1f\n" +
 	"\vwaiting_for\x18\x15 \x01(\tR\n" +
-	"waitingFor\"\xdb\x02\n" +
+	"waitingFor\x12\x1e\n" +
+	"\n" +
+	"restricted\x18\x1e \x01(\bR\n" +
+	"restricted\"\xdb\x02\n" +
 	"\tSubvolume\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x12\x1d\n" +
 	"\n" +

@@ -292,8 +292,10 @@ const (
 	ErrorReason_ERROR_REASON_UNSPECIFIED ErrorReason = 0
 	// invalid_argument: the request is invalid regardless of the cluster's state.
 	ErrorReason_ERROR_REASON_INVALID ErrorReason = 1
-	// unauthenticated: a valid session, API token or client certificate is needed.
+	// unauthenticated: a session, an API token or a client certificate is needed.
 	ErrorReason_ERROR_REASON_NO_CERTIFICATE ErrorReason = 2
+	// unauthenticated: the session or API token is unknown, has expired or was revoked.
+	ErrorReason_ERROR_REASON_INVALID_CREDENTIAL ErrorReason = 70
 	// permission_denied: the caller is not, or is no longer, authorized.
 	ErrorReason_ERROR_REASON_NOT_ALLOWED ErrorReason = 3
 	// not_found
@@ -361,6 +363,7 @@ var (
 		0:  "ERROR_REASON_UNSPECIFIED",
 		1:  "ERROR_REASON_INVALID",
 		2:  "ERROR_REASON_NO_CERTIFICATE",
+		70: "ERROR_REASON_INVALID_CREDENTIAL",
 		3:  "ERROR_REASON_NOT_ALLOWED",
 		4:  "ERROR_REASON_NOT_FOUND",
 		5:  "ERROR_REASON_EXISTS",
@@ -391,37 +394,38 @@ var (
 		51: "ERROR_REASON_INTERNAL",
 	}
 	ErrorReason_value = map[string]int32{
-		"ERROR_REASON_UNSPECIFIED":     0,
-		"ERROR_REASON_INVALID":         1,
-		"ERROR_REASON_NO_CERTIFICATE":  2,
-		"ERROR_REASON_NOT_ALLOWED":     3,
-		"ERROR_REASON_NOT_FOUND":       4,
-		"ERROR_REASON_EXISTS":          5,
-		"ERROR_REASON_CONFLICT":        6,
-		"ERROR_REASON_INTERRUPTED":     7,
-		"ERROR_REASON_LOGIN_FAILED":    8,
-		"ERROR_REASON_NO_CLUSTER":      10,
-		"ERROR_REASON_IN_USE":          11,
-		"ERROR_REASON_BUSY":            12,
-		"ERROR_REASON_BEING_REMOVED":   13,
-		"ERROR_REASON_RUNNING":         14,
-		"ERROR_REASON_NOT_RUNNING":     15,
-		"ERROR_REASON_SUSPENDED":       16,
-		"ERROR_REASON_SERVER_DOWN":     17,
-		"ERROR_REASON_WOULD_LOSE_DATA": 18,
-		"ERROR_REASON_UNSUITABLE":      19,
-		"ERROR_REASON_PROTECTED":       20,
-		"ERROR_REASON_NO_CAPACITY":     30,
-		"ERROR_REASON_TOO_MANY":        31,
-		"ERROR_REASON_CATALOG_FULL":    32,
-		"ERROR_REASON_QUOTA_EXCEEDED":  33,
-		"ERROR_REASON_RATE_LIMITED":    34,
-		"ERROR_REASON_NO_QUORUM":       40,
-		"ERROR_REASON_UNAVAILABLE":     41,
-		"ERROR_REASON_TIMEOUT":         42,
-		"ERROR_REASON_CANCELED":        43,
-		"ERROR_REASON_DAMAGED":         50,
-		"ERROR_REASON_INTERNAL":        51,
+		"ERROR_REASON_UNSPECIFIED":        0,
+		"ERROR_REASON_INVALID":            1,
+		"ERROR_REASON_NO_CERTIFICATE":     2,
+		"ERROR_REASON_INVALID_CREDENTIAL": 70,
+		"ERROR_REASON_NOT_ALLOWED":        3,
+		"ERROR_REASON_NOT_FOUND":          4,
+		"ERROR_REASON_EXISTS":             5,
+		"ERROR_REASON_CONFLICT":           6,
+		"ERROR_REASON_INTERRUPTED":        7,
+		"ERROR_REASON_LOGIN_FAILED":       8,
+		"ERROR_REASON_NO_CLUSTER":         10,
+		"ERROR_REASON_IN_USE":             11,
+		"ERROR_REASON_BUSY":               12,
+		"ERROR_REASON_BEING_REMOVED":      13,
+		"ERROR_REASON_RUNNING":            14,
+		"ERROR_REASON_NOT_RUNNING":        15,
+		"ERROR_REASON_SUSPENDED":          16,
+		"ERROR_REASON_SERVER_DOWN":        17,
+		"ERROR_REASON_WOULD_LOSE_DATA":    18,
+		"ERROR_REASON_UNSUITABLE":         19,
+		"ERROR_REASON_PROTECTED":          20,
+		"ERROR_REASON_NO_CAPACITY":        30,
+		"ERROR_REASON_TOO_MANY":           31,
+		"ERROR_REASON_CATALOG_FULL":       32,
+		"ERROR_REASON_QUOTA_EXCEEDED":     33,
+		"ERROR_REASON_RATE_LIMITED":       34,
+		"ERROR_REASON_NO_QUORUM":          40,
+		"ERROR_REASON_UNAVAILABLE":        41,
+		"ERROR_REASON_TIMEOUT":            42,
+		"ERROR_REASON_CANCELED":           43,
+		"ERROR_REASON_DAMAGED":            50,
+		"ERROR_REASON_INTERNAL":           51,
 	}
 )
 
@@ -758,11 +762,12 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x1dREMEDY_ACTION_CHANGE_HARDWARE\x101\x12\x1d\n" +
 	"\x19REMEDY_ACTION_CONFIRM_OFF\x10<\x12\x18\n" +
 	"\x14REMEDY_ACTION_LOG_IN\x10=\x12#\n" +
-	"\x1fREMEDY_ACTION_ALLOW_HOST_ACCESS\x10>*\x87\a\n" +
+	"\x1fREMEDY_ACTION_ALLOW_HOST_ACCESS\x10>*\xac\a\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERROR_REASON_INVALID\x10\x01\x12\x1f\n" +
-	"\x1bERROR_REASON_NO_CERTIFICATE\x10\x02\x12\x1c\n" +
+	"\x1bERROR_REASON_NO_CERTIFICATE\x10\x02\x12#\n" +
+	"\x1fERROR_REASON_INVALID_CREDENTIAL\x10F\x12\x1c\n" +
 	"\x18ERROR_REASON_NOT_ALLOWED\x10\x03\x12\x1a\n" +
 	"\x16ERROR_REASON_NOT_FOUND\x10\x04\x12\x17\n" +
 	"\x13ERROR_REASON_EXISTS\x10\x05\x12\x19\n" +

@@ -1189,7 +1189,8 @@ type Machine struct {
 	// The kind of workload, which selects the hypervisor driver. It never changes.
 	Kind WorkloadKind `protobuf:"varint,8,opt,name=kind,proto3,enum=argon.v1.WorkloadKind" json:"kind,omitempty"`
 	// Set if the machine was not created by a cluster admin. Such a machine is emulated only while
-	// its project has HOST_ACCESS_EMULATION.
+	// its project has HOST_ACCESS_EMULATION. Its ports are opened on loopback addresses only if they are
+	// bound to them.
 	Restricted bool `protobuf:"varint,9,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	// The ID of the machine that this one was restored from. The guest keeps that machine's
 	// cloud-init instance ID.

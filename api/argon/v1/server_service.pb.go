@@ -532,8 +532,10 @@ type DiskView struct {
 	VolumesLostOnFailure      []string `protobuf:"bytes,5,rep,name=volumes_lost_on_failure,json=volumesLostOnFailure,proto3" json:"volumes_lost_on_failure,omitempty"`
 	VolumesLeftWithOneReplica []string `protobuf:"bytes,6,rep,name=volumes_left_with_one_replica,json=volumesLeftWithOneReplica,proto3" json:"volumes_left_with_one_replica,omitempty"`
 	// For a disk of a Ceph store: the store's name and the OSD's phase.
-	Store         string        `protobuf:"bytes,7,opt,name=store,proto3" json:"store,omitempty"`
-	Phase         CephDiskPhase `protobuf:"varint,8,opt,name=phase,proto3,enum=argon.v1.CephDiskPhase" json:"phase,omitempty"`
+	Store string        `protobuf:"bytes,7,opt,name=store,proto3" json:"store,omitempty"`
+	Phase CephDiskPhase `protobuf:"varint,8,opt,name=phase,proto3,enum=argon.v1.CephDiskPhase" json:"phase,omitempty"`
+	// See CephDisk.waiting_for.
+	WaitingFor    string `protobuf:"bytes,9,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -622,6 +624,13 @@ func (x *DiskView) GetPhase() CephDiskPhase {
 		return x.Phase
 	}
 	return CephDiskPhase_CEPH_DISK_PHASE_UNSPECIFIED
+}
+
+func (x *DiskView) GetWaitingFor() string {
+	if x != nil {
+		return x.WaitingFor
+	}
+	return ""
 }
 
 type FindRouteRequest struct {
@@ -2415,7 +2424,7 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\n" +
 	"\b_leaving\"?\n" +
 	"\x0fSetDiskResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"\xcb\x02\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"\xec\x02\n" +
 	"\bDiskView\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\"\n" +
 	"\x04disk\x18\x02 \x01(\v2\x0e.argon.v1.DiskR\x04disk\x12)\n" +
@@ -2424,7 +2433,9 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x17volumes_lost_on_failure\x18\x05 \x03(\tR\x14volumesLostOnFailure\x12@\n" +
 	"\x1dvolumes_left_with_one_replica\x18\x06 \x03(\tR\x19volumesLeftWithOneReplica\x12\x14\n" +
 	"\x05store\x18\a \x01(\tR\x05store\x12-\n" +
-	"\x05phase\x18\b \x01(\x0e2\x17.argon.v1.CephDiskPhaseR\x05phase\"D\n" +
+	"\x05phase\x18\b \x01(\x0e2\x17.argon.v1.CephDiskPhaseR\x05phase\x12\x1f\n" +
+	"\vwaiting_for\x18\t \x01(\tR\n" +
+	"waitingFor\"D\n" +
 	"\x10FindRouteRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"C\n" +

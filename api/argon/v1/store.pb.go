@@ -629,8 +629,10 @@ type CephDisk struct {
 	// Why the server cannot prepare or find the device.
 	Problem string `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The OSD's state as last observed by the leader.
-	Up            bool   `protobuf:"varint,9,opt,name=up,proto3" json:"up,omitempty"`
-	UsedBytes     uint64 `protobuf:"varint,10,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	Up        bool   `protobuf:"varint,9,opt,name=up,proto3" json:"up,omitempty"`
+	UsedBytes uint64 `protobuf:"varint,10,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	// The condition that delays the disk's drain or removal. Empty if there is none.
+	WaitingFor    string `protobuf:"bytes,11,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -735,6 +737,13 @@ func (x *CephDisk) GetUsedBytes() uint64 {
 	return 0
 }
 
+func (x *CephDisk) GetWaitingFor() string {
+	if x != nil {
+		return x.WaitingFor
+	}
+	return ""
+}
+
 var File_argon_v1_store_proto protoreflect.FileDescriptor
 
 const file_argon_v1_store_proto_rawDesc = "" +
@@ -781,7 +790,7 @@ const file_argon_v1_store_proto_rawDesc = "" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06joined\x18\x04 \x01(\bR\x06joined\x12\x18\n" +
-	"\aproblem\x18\x05 \x01(\tR\aproblem\"\x92\x02\n" +
+	"\aproblem\x18\x05 \x01(\tR\aproblem\"\xb3\x02\n" +
 	"\bCephDisk\x12\x10\n" +
 	"\x03osd\x18\x01 \x01(\rR\x03osd\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1b\n" +
@@ -795,7 +804,9 @@ const file_argon_v1_store_proto_rawDesc = "" +
 	"\x02up\x18\t \x01(\bR\x02up\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\n" +
-	" \x01(\x04R\tusedBytes*~\n" +
+	" \x01(\x04R\tusedBytes\x12\x1f\n" +
+	"\vwaiting_for\x18\v \x01(\tR\n" +
+	"waitingFor*~\n" +
 	"\vStoreHealth\x12\x1c\n" +
 	"\x18STORE_HEALTH_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14STORE_HEALTH_HEALTHY\x10\x01\x12\x19\n" +
