@@ -25,6 +25,8 @@ type Publication struct {
 	Project string // the machine's project; empty for the default project
 	// Address restricts the addresses on which the port is opened. See [Binds].
 	Address netip.Addr `json:",omitzero"`
+	// Loopback allows the port to be opened on loopback addresses.
+	Loopback bool `json:",omitempty"`
 	// PreserveClientIP makes connections to the guest come from the client's address.
 	PreserveClientIP bool `json:",omitempty"`
 	// ServerID is the server that runs the machine, or empty if it is not running.
@@ -167,11 +169,8 @@ func (p *Ports) Run(ctx context.Context) error {
 func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
 	want := map[portKey][]Publication{}
 	for _, pub := range published {
-		// Only the default project gets the loopback addresses without asking, because a workload there
-		// could pose as a service of the host.
-		loopback := pub.Project == "" || pub.Address.IsLoopback()
 		for _, pub.Address = range listenAddresses(pub.Address, p.o.Address, p.addresses) {
-			if pub.Address.IsLoopback() && !loopback {
+			if pub.Address.IsLoopback() && !pub.Loopback {
 				continue
 			}
 			at := portKey{pub.Port, pub.Target.UDP, pub.Address}

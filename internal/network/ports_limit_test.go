@@ -23,7 +23,7 @@ func TestListenersAreRestricted(t *testing.T) {
 	defer p.reconcile(t.Context(), nil)
 	loopback := netip.MustParseAddr("127.0.0.1")
 	p.addresses, p.maxSockets = []netip.Addr{loopback}, 4
-	published := []Publication{{Port: 1}, {Port: 2, Project: "shop"}, {Port: 3, Project: "shop", Address: loopback}}
+	published := []Publication{{Port: 1, Loopback: true}, {Port: 2}, {Port: 3, Loopback: true, Address: loopback}}
 	p.reconcile(t.Context(), published)
 	p.reconcile(t.Context(), append(published, Publication{Port: 4, Project: "shop"}))
 	slices.Sort(opened)

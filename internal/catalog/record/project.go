@@ -61,3 +61,19 @@ func placementGroup(m *argonv1.Machine, name string) string {
 func HasHostAccess(p *argonv1.Project, feature argonv1.HostAccess) bool {
 	return slices.Contains(p.GetSpec().GetHostAccess(), feature)
 }
+
+// Workload is a machine or an app.
+type Workload interface {
+	GetMeta() *argonv1.Meta
+	GetRestricted() bool
+}
+
+// OpensOnLoopback reports whether a workload's port is opened on the servers' loopback addresses, where
+// it can pose as a service of the host. A port that is not bound to one address is opened there only
+// for a workload that a cluster admin created in the default project.
+func OpensOnLoopback(w Workload, p *argonv1.PublishedPort) bool {
+	if a := PortAddress(p); a.IsValid() && !a.IsUnspecified() {
+		return a.IsLoopback()
+	}
+	return w.GetMeta().GetProject() == "" && !w.GetRestricted()
+}

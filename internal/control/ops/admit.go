@@ -19,10 +19,13 @@ import (
 // look at the resulting records and not at the request, so they cover every operation that can
 // produce such a record: create, set, clone, import, roll back and apply.
 
-// restrict marks a machine that is created by a caller who is not a cluster admin.
+// restrict marks a machine or an app that is created by a caller who is not a cluster admin.
 func restrict(r catalog.Record) {
-	if m, ok := r.(*argonv1.Machine); ok {
-		m.Restricted = true
+	switch r := r.(type) {
+	case *argonv1.Machine:
+		r.Restricted = true
+	case *argonv1.App:
+		r.Restricted = true
 	}
 }
 
@@ -123,6 +126,33 @@ func checkReferences(next *catalog.State, w catalog.Write) error {
 	return nil
 }
 
+// checkLoopbackPorts keeps a project member from opening a loopback port through a cluster admin's
+// workload. It is separate from admit, because an automatic rollback may restore such a port.
+func checkLoopbackPorts(st *catalog.State, txn *catalog.Txn) error {
+	const feature = argonv1.HostAccess_HOST_ACCESS_LOW_PORTS
+	project := st.ProjectByKey(st.Project())
+	if record.HasHostAccess(project, feature) {
+		return nil
+	}
+	_, writes := txn.Preview(st)
+	for _, w := range writes {
+		had := tenancy.LoopbackPorts(w.Old)
+		for _, port := range tenancy.LoopbackPorts(w.New) {
+			if !slices.Contains(had, port) {
+				need := tenancy.Need{Feature: feature, What: "port " + port + " on localhost"}
+				return errNotGranted(Resource{w.Kind, w.New.(record.Named).GetMeta().GetName()}, need, project)
+			}
+		}
+	}
+	return nil
+}
+
+func errNotGranted(is Resource, need tenancy.Need, project *argonv1.Project) error {
+	name := project.GetMeta().GetName()
+	return Errorf(ReasonNotAllowed, "%s needs %s, which is not allowed in project %s", is, need.What, name).
+		Suggest(RemedyWith(ActionAllowHostAccess, catalog.KindProject, name, record.FormatEnum(need.Feature)))
+}
+
 // admitDevices rejects new devices from pools that do not exist or are not granted to the project.
 // A machine keeps the devices that a cluster admin gave it.
 func admitDevices(st *catalog.State, txn *catalog.Txn, project *argonv1.Project, w catalog.Write, admin bool) error {
@@ -154,8 +184,7 @@ func checkHostAccess(st *catalog.State, project *argonv1.Project, w catalog.Writ
 	had := tenancy.NeedsOf(st, w.Old)
 	for _, need := range tenancy.NeedsOf(st, w.New) {
 		if !slices.Contains(had, need) && !record.HasHostAccess(project, need.Feature) {
-			return Errorf(ReasonNotAllowed, "%s needs %s, which is not allowed in project %s", is, need.What, project.GetMeta().GetName()).
-				Suggest(RemedyWith(ActionAllowHostAccess, catalog.KindProject, project.GetMeta().GetName(), record.FormatEnum(need.Feature)))
+			return errNotGranted(is, need, project)
 		}
 	}
 	return nil

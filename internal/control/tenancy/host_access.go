@@ -71,6 +71,16 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	return needs
 }
 
+// LoopbackPorts returns the ports of a machine or an app that are opened on loopback addresses.
+func LoopbackPorts(r catalog.Record) (ports []string) {
+	for _, p := range SpecOf(r).GetPorts() {
+		if record.OpensOnLoopback(r.(record.Workload), p) {
+			ports = append(ports, record.FormatPort(p.GetClusterPort(), p.GetUdp()))
+		}
+	}
+	return ports
+}
+
 // containerNeeds returns the options of a container that reach more of the kernel than the defaults.
 func containerNeeds(c *argonv1.Container) (needs []Need) {
 	add := func(format string, args ...any) {

@@ -132,6 +132,7 @@ func Publications(st *catalog.State) []network.Publication {
 				Port:    uint16(p.GetClusterPort()),
 				Target:  network.Target{MachineID: m.GetMeta().GetId(), GuestPort: uint16(p.GetGuestPort()), UDP: p.GetUdp()},
 				Address: record.PortAddress(p), PreserveClientIP: p.GetPreserveClientIp(),
+				Loopback:  record.OpensOnLoopback(m, p),
 				Machine:   m.GetMeta().GetName(),
 				Project:   m.GetMeta().GetProject(),
 				ServerID:  m.GetAssignment().GetServerId(),

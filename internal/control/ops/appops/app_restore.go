@@ -25,6 +25,7 @@ func PlanRestore(st *catalog.State, txn *catalog.Txn, old, g *argonv1.App, now t
 		restored := g
 		g = proto.CloneOf(old)
 		g.Meta, g.Desired = restored.GetMeta(), restored.GetDesired()
+		g.Restricted = old.GetRestricted() || restored.GetRestricted()
 		if err := applySpec(st, g, restored.GetSpec(), timestamppb.New(now)); err != nil {
 			return err
 		}

@@ -163,6 +163,7 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 		c.Hostname = expandInstance(c.GetHostname(), number)
 	}
 	m.Meta.Labels = g.GetMeta().GetLabels()
+	m.Restricted = g.GetRestricted()
 	m.InstanceOf.Revision, m.InstanceOf.Concurrent = g.GetRevision(), !g.GetSpec().GetSingleton()
 	m.InstanceOf.NextImageId = ""
 	for _, n := range m.GetSpec().GetNetworks() {
