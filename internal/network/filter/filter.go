@@ -82,7 +82,7 @@ func Apply(networks []layout.Network) error {
 		return fmt.Errorf("filter: replace nftables tables %s: %w", tableName, err)
 	}
 	if len(networks) > 0 {
-		if err := limitConntrack(); err != nil {
+		if err := limitConntrack(networks); err != nil {
 			return fmt.Errorf("filter: limit tracked connections: %w", err)
 		}
 		if err := markPortTraffic(c); err != nil {
