@@ -3,6 +3,7 @@ package record
 import (
 	"fmt"
 	"net/netip"
+	"regexp"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
@@ -21,6 +22,13 @@ func HostAddresses(s *argonv1.Server) (list []netip.Addr) {
 	return list
 }
 
+// firewallCommand matches the commands that package hostfw suggests. A confined server can report any
+// text, and must not choose what an administrator pastes into a shell.
+var firewallCommand = regexp.MustCompile(`^(firewall-cmd --reload` +
+	`|sysctl( net\.bridge\.bridge-nf-call-ip6?tables=0){2}` +
+	`|nft 'insert rule (ip|ip6|inet)( [\w./-]{1,64}){2}` +
+	`( [io]ifname "[\w.*-]{1,16}"| udp dport \d{4}-\d{4}){1,2} accept')$`)
+
 // DescribeFirewallConflict returns a one-line description of a conflict that a server has reported.
 func DescribeFirewallConflict(s *argonv1.Server, c *argonv1.HostFirewallConflict) string {
 	traffic := "the traffic of workloads"
@@ -34,5 +42,10 @@ func DescribeFirewallConflict(s *argonv1.Server, c *argonv1.HostFirewallConflict
 	case argonv1.HostTraffic_HOST_TRAFFIC_ROUTED:
 		traffic = "traffic between workloads and external hosts"
 	}
-	return fmt.Sprintf("the host firewall of server %s drops %s in chain %.100q: on that server, run `%.300s`", s.GetMeta().GetName(), traffic, c.GetChain(), c.GetCommand())
+	remedy := "allow that traffic"
+	if firewallCommand.MatchString(c.GetCommand()) {
+		remedy = "run `" + c.GetCommand() + "`"
+	}
+	return fmt.Sprintf("the host firewall of server %s drops %s in chain %.100q: on that server, %s",
+		s.GetMeta().GetName(), traffic, c.GetChain(), remedy)
 }

@@ -48,6 +48,9 @@ func TestConflicts(t *testing.T) {
 		for _, c := range r.Conflicts() {
 			got = append(got, record.FormatEnum(c.GetTraffic()))
 			shell(t, h, c.GetCommand())
+			if text := record.DescribeFirewallConflict(nil, c); !strings.Contains(text, c.GetCommand()) {
+				t.Errorf("%q lacks the command %q", text, c.GetCommand())
+			}
 		}
 		h.Do(func() error { return r.reconcile(t.Context()) })
 		if strings.Join(got, " ") != want || len(r.Conflicts()) > 0 {
