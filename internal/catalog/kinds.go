@@ -53,7 +53,7 @@ var (
 		func() *argonv1.Image { return &argonv1.Image{} },
 		func(r *argonv1.Image) **argonv1.Meta { return &r.Meta }).
 		in(func(st *State) *Records[*argonv1.Image] { return &st.Images }, imageLinks).
-		private(privacy[*argonv1.Image]{hidden: hidesImage, redact: redactImage})
+		private(privacy[*argonv1.Image]{hidden: hidesImage, redact: redactImage, disable: disableImage})
 	volumes = named(KindVolume,
 		func() *argonv1.Volume { return &argonv1.Volume{} },
 		func(r *argonv1.Volume) **argonv1.Meta { return &r.Meta }).

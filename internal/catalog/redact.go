@@ -11,8 +11,11 @@ import (
 // catalog receives them for its own workloads only (docs/decisions/0066).
 
 // Visible returns a machine, checkpoint, app or image without the fields that the given server is
-// not allowed to read. The result is r itself if nothing has to be removed, and a copy otherwise.
+// not allowed to read. It does not modify r, and may return r itself.
 func (st *State) Visible(serverID string, r Record) Record {
+	if _, isImage := r.(*argonv1.Image); isImage {
+		return redactedForCopy(r) // A server gets the health checks of its own images from its view.
+	}
 	if st.hides(serverID, r) {
 		return redacted(r)
 	}
@@ -40,7 +43,7 @@ func hidesApp(_ *State, _ string, r *argonv1.App) bool {
 }
 
 func hidesImage(_ *State, _ string, r *argonv1.Image) bool {
-	return r.GetSource() != "" || len(r.GetConfig().GetEnvironment())+len(r.GetConfig().GetCommand()) > 0
+	return r.GetSource() != "" || r.GetConfig() != nil
 }
 
 // AssignedTo reports whether a machine is assigned to a server, or is being migrated to it.
@@ -100,7 +103,7 @@ func redactAppSpec(s *argonv1.AppSpec) {
 func redactImage(r *argonv1.Image) {
 	r.Source = ""
 	if c := r.GetConfig(); c != nil {
-		c.Environment, c.Command = nil, nil
+		c.Environment, c.Entrypoint, c.Command, c.Labels = nil, nil, nil, nil
 	}
 }
 
@@ -140,6 +143,13 @@ func disableMachine(r *argonv1.Machine) {
 func disableApp(r *argonv1.App) {
 	if hasPrivateContainer(r.GetSpec().GetTemplate()) && r.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		r.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
+	}
+}
+
+// disableImage removes the health check, which redactImage keeps for the servers that run the image.
+func disableImage(r *argonv1.Image) {
+	if c := r.GetConfig(); c != nil {
+		c.Health = nil
 	}
 }
 

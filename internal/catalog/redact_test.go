@@ -2,6 +2,8 @@ package catalog
 
 import (
 	"bytes"
+	"fmt"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -76,6 +78,25 @@ func TestBackupHooksArePrivate(t *testing.T) {
 	for _, app := range []*argonv1.App{{Spec: spec}, {History: []*argonv1.AppRevision{{Spec: spec}}}} {
 		if value, err := proto.Marshal(NewState().Visible("me", app)); err != nil || bytes.Contains(value, []byte("hunter2")) {
 			t.Errorf("a confined server receives %q, %v", value, err)
+		}
+	}
+}
+
+func TestImageConfigIsPrivate(t *testing.T) {
+	image := &argonv1.Image{Config: &argonv1.ImageConfig{
+		Entrypoint: []string{"hunter2"}, Labels: map[string]string{"a": "hunter2"},
+		Health: &argonv1.HealthCheck{Command: []string{"probe"}},
+	}}
+	for name, c := range map[string]struct {
+		got      Record
+		hasProbe bool
+	}{
+		"requested by ID":    {NewState().Visible("me", image), false},
+		"in a catalog copy":  {redactedForCopy(image), false},
+		"used by the server": {redacted(image), true},
+	} {
+		if text := fmt.Sprint(c.got); strings.Contains(text, "hunter2") || strings.Contains(text, "probe") != c.hasProbe {
+			t.Errorf("%s: a confined server receives %s", name, text)
 		}
 	}
 }

@@ -223,7 +223,7 @@ type extent int
 const (
 	extentNone extent = iota
 	extentBrief
-	// extentRedacted is the record as State.Visible returns it.
+	// extentRedacted is the record without its private fields.
 	extentRedacted
 	extentFull
 )

@@ -67,6 +67,8 @@ func workload(m proto.Message) {
 			m.Environment[i] = name + "=" + placeholder
 		}
 		m.Command, m.Arguments = arguments(m.GetCommand(), 1), arguments(m.GetArguments(), 0)
+	case *argonv1.ImageConfig:
+		m.Entrypoint, m.Command, m.Labels = arguments(m.GetEntrypoint(), 1), arguments(m.GetCommand(), 0), nil
 	case *argonv1.BackupHooks:
 		m.Before, m.After = arguments(m.GetBefore(), 0), arguments(m.GetAfter(), 0)
 	case *argonv1.HealthCheck:
