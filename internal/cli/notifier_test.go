@@ -46,6 +46,11 @@ func TestNotifier(t *testing.T) {
 	for _, command := range []string{"notifier ls -o json", "notifier show chat", "notifier set chat --delay 1m", "get notifier -o yaml"} {
 		printed += s.argon("", strings.Fields(command)...)
 	}
+	for n := range s.state().Notifiers.Values() {
+		if strings.Contains(n.String(), "PRIVATE") {
+			t.Errorf("the catalog holds a credential in plain text: %v", n)
+		}
+	}
 	if t.Log(printed); strings.Contains(printed, "PRIVATE") {
 		t.Error("the output contains a credential")
 	}

@@ -22,8 +22,12 @@ func (p *State) readNotifiers(ctx context.Context, c Service) error {
 	for n := range st.Notifiers.Values() {
 		// An unreadable secret counts as absent, so that a document can replace it.
 		value, _ := secretops.OpenInternal(ctx, c.Parts.Secrets, st, notify.SecretName(n))
+		spec, err := notify.OpenSpec(ctx, c.Parts, st, n)
+		if err != nil {
+			spec = proto.CloneOf(n.GetSpec())
+		}
 		p.add(catalog.KindNotifier, n.GetMeta(), &argonv1.CreateNotifierRequest{
-			Name: n.GetMeta().GetName(), Spec: proto.CloneOf(n.GetSpec()), Secret: proto.String(string(value)),
+			Name: n.GetMeta().GetName(), Spec: spec, Secret: proto.String(string(value)),
 		})
 	}
 	return nil

@@ -130,6 +130,7 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*argonv1.Ba
 	}
 	for _, n := range d.GetNotifiers() {
 		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, notify.SecretName(n)))
+		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, notify.URLSecretName(n)))
 	}
 	for _, s := range secrets {
 		if err := j.addSecret(ctx, d, s, 0); err != nil {

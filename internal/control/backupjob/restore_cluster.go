@@ -201,8 +201,12 @@ func (r *restorer) restoreSecret(ctx context.Context, st *catalog.State, saved *
 }
 
 func (r *restorer) restoreNotifier(ctx context.Context, _ *catalog.State, saved *argonv1.Notifier) error {
+	spec := proto.CloneOf(saved.GetSpec())
+	if url := r.internalSecret(notify.URLSecretName(saved)); url != "" {
+		spec.WebhookUrl = url
+	}
 	_, err := notifierops.Notifiers{Parts: r.Parts}.CreateNotifier(ctx, &argonv1.CreateNotifierRequest{
-		Name: saved.GetMeta().GetName(), Spec: saved.GetSpec(), Secret: new(r.internalSecret(notify.SecretName(saved))),
+		Name: saved.GetMeta().GetName(), Spec: spec, Secret: new(r.internalSecret(notify.SecretName(saved))),
 	})
 	return err
 }

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
@@ -45,6 +47,29 @@ func SecretName(n *argonv1.Notifier) string {
 	return "notifier-" + strings.ToLower(n.GetMeta().GetId())
 }
 
+// URLSecretName returns the name of the internal secret that holds a notifier's webhook URL.
+func URLSecretName(n *argonv1.Notifier) string { return SecretName(n) + "-url" }
+
+// RedactedPath replaces the path and the query of a webhook URL in records and responses.
+const RedactedPath = "/[redacted]"
+
+// OpenSpec returns a copy of a notifier's spec with the full webhook URL. A record from an earlier
+// version holds that URL itself.
+func OpenSpec(
+	ctx context.Context, p *ops.Parts, st *catalog.State, n *argonv1.Notifier,
+) (*argonv1.NotifierSpec, error) {
+	spec := proto.CloneOf(n.GetSpec())
+	if spec.GetWebhookUrl() != Endpoint(spec)+RedactedPath {
+		return spec, nil
+	}
+	full, err := secretops.OpenInternal(ctx, p.Secrets, st, URLSecretName(n))
+	if err != nil {
+		return nil, fmt.Errorf("decrypt the webhook URL of notifier %s: %w", n.GetMeta().GetName(), err)
+	}
+	spec.WebhookUrl = string(full)
+	return spec, nil
+}
+
 // SendTest sends a test message. Its error contains neither the webhook's path nor the secret.
 func SendTest(ctx context.Context, p *ops.Parts, st *catalog.State, n *argonv1.Notifier) error {
 	return send(ctx, p, st, n, nil, nil)
@@ -57,7 +82,11 @@ func send(ctx context.Context, p *ops.Parts, st *catalog.State, n *argonv1.Notif
 	if err != nil {
 		return fmt.Errorf("decrypt the notifier's secret: %w", err)
 	}
-	return destination{n.GetSpec(), string(credential)}.send(ctx, message{st.Cluster.GetName(), p.Now(), firing, resolved})
+	spec, err := OpenSpec(ctx, p, st, n)
+	if err != nil {
+		return err
+	}
+	return destination{spec, string(credential)}.send(ctx, message{st.Cluster.GetName(), p.Now(), firing, resolved})
 }
 
 // destination is a webhook or a mail server, with its bearer token or password.

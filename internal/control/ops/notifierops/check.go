@@ -45,7 +45,7 @@ func checkWebhook(spec *argonv1.NotifierSpec, hasToken bool) error {
 	switch u, err := url.Parse(spec.GetWebhookUrl()); {
 	case err != nil || u.Hostname() == "" || u.Scheme != "http" && u.Scheme != "https":
 		return errors.New("invalid webhook URL (want https://HOST/PATH or http://HOST/PATH)")
-	case u.Path == redactedPath:
+	case u.Path == notify.RedactedPath:
 		return errors.New("the webhook URL is redacted: specify the full URL")
 	case spec.GetSmtpUser() != "" || spec.GetFrom() != "" || len(spec.GetTo()) > 0 || spec.GetSmtpPlaintext():
 		return errors.New("a webhook cannot have a sender, recipients or SMTP settings")

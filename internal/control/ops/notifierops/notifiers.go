@@ -17,11 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/secretops"
 )
 
-const (
-	defaultDelay = 30 * time.Second
-	// redactedPath replaces the path and the query of a webhook URL in responses.
-	redactedPath = "/[redacted]"
-)
+const defaultDelay = 30 * time.Second
 
 // Notifiers implements the operations of the NotifierService.
 type Notifiers struct{ Parts *ops.Parts }
@@ -49,8 +45,8 @@ func (s Notifiers) CreateNotifier(ctx context.Context, req *argonv1.CreateNotifi
 	return &argonv1.CreateNotifierResponse{Notifier: redacted(n)}, nil
 }
 
-// prepare validates a new or changed notifier, fills in its defaults, and adds the change of its
-// secret to the transaction. A nil newSecret keeps the secret, and an empty one removes it.
+// prepare validates a new or changed notifier, fills in its defaults, and adds the changes of its
+// secrets to the transaction. A nil newSecret keeps the secret, and an empty one removes it.
 func (s Notifiers) prepare(ctx context.Context, st *catalog.State, txn *catalog.Txn, n *argonv1.Notifier, newSecret *string) error {
 	err := checkSpec(n.GetSpec(), hasSecret(st, n))
 	if newSecret != nil {
@@ -60,6 +56,9 @@ func (s Notifiers) prepare(ctx context.Context, st *catalog.State, txn *catalog.
 		return ops.Invalidf("notifier %s: %w", n.GetMeta().GetName(), err)
 	}
 	n.Spec.Delay = cmp.Or(n.GetSpec().GetDelay(), durationpb.New(defaultDelay))
+	if err := s.sealURL(ctx, st, txn, n); err != nil {
+		return err
+	}
 	switch {
 	case newSecret == nil:
 		return nil
@@ -68,6 +67,17 @@ func (s Notifiers) prepare(ctx context.Context, st *catalog.State, txn *catalog.
 		return nil
 	}
 	return secretops.PutInternal(ctx, s.Parts.Secrets, st, txn, notify.SecretName(n), []byte(*newSecret), s.Parts.Now())
+}
+
+// sealURL moves a notifier's webhook URL from its record to an internal secret.
+func (s Notifiers) sealURL(ctx context.Context, st *catalog.State, txn *catalog.Txn, n *argonv1.Notifier) error {
+	full := n.GetSpec().GetWebhookUrl()
+	if full == "" {
+		secretops.DeleteInternal(st, txn, notify.URLSecretName(n))
+		return nil
+	}
+	n.Spec = redacted(n).GetSpec()
+	return secretops.PutInternal(ctx, s.Parts.Secrets, st, txn, notify.URLSecretName(n), []byte(full), s.Parts.Now())
 }
 
 // ListNotifiers returns notifiers in name order.
@@ -110,6 +120,13 @@ func (s Notifiers) SetNotifier(ctx context.Context, req *argonv1.SetNotifierRequ
 		if n, err = updated(old, req); err != nil {
 			return err
 		}
+		if n.GetSpec().GetWebhookUrl() == redacted(old).GetSpec().GetWebhookUrl() { // The URL is unchanged.
+			stored, err := notify.OpenSpec(ctx, s.Parts, st, old)
+			if err != nil {
+				return err
+			}
+			n.Spec.WebhookUrl = stored.GetWebhookUrl()
+		}
 		if req.Secret == nil && hasSecret(st, old) && notify.Endpoint(n.GetSpec()) != notify.Endpoint(old.GetSpec()) {
 			return ops.Invalidf("notifier %s: the stored secret is for %s: replace or remove the secret when you change the destination", req.GetName(), notify.Endpoint(old.GetSpec()))
 		}
@@ -137,13 +154,10 @@ func updated(old *argonv1.Notifier, req *argonv1.SetNotifierRequest) (*argonv1.N
 			return nil, ops.Invalidf("update notifier %s: %w", req.GetName(), err)
 		}
 	}
-	if n.GetSpec().GetWebhookUrl() == redacted(old).GetSpec().GetWebhookUrl() { // The client returned the value that it had read.
-		n.Spec.WebhookUrl = old.GetSpec().GetWebhookUrl()
-	}
 	return n, nil
 }
 
-// RemoveNotifier deletes a notifier and its secret.
+// RemoveNotifier deletes a notifier and its secrets.
 func (s Notifiers) RemoveNotifier(ctx context.Context, req *argonv1.RemoveNotifierRequest) (*argonv1.RemoveNotifierResponse, error) {
 	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		n, err := find(st, req)
@@ -151,6 +165,7 @@ func (s Notifiers) RemoveNotifier(ctx context.Context, req *argonv1.RemoveNotifi
 			return err
 		}
 		secretops.DeleteInternal(st, txn, notify.SecretName(n))
+		secretops.DeleteInternal(st, txn, notify.URLSecretName(n))
 		txn.Delete(n)
 		return nil
 	})
@@ -193,7 +208,7 @@ func hasSecret(st *catalog.State, n *argonv1.Notifier) bool {
 func redacted(n *argonv1.Notifier) *argonv1.Notifier {
 	n = proto.CloneOf(n)
 	if n.GetSpec().GetWebhookUrl() != "" {
-		n.Spec.WebhookUrl = notify.Endpoint(n.GetSpec()) + redactedPath
+		n.Spec.WebhookUrl = notify.Endpoint(n.GetSpec()) + notify.RedactedPath
 	}
 	return n
 }
