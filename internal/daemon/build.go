@@ -52,6 +52,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/bootcheck"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/network"
 	"github.com/argon-cluster/argon/internal/network/fabric"
@@ -408,6 +409,7 @@ func (s *server) rpcParts(m *memberParts) *ops.Parts {
 		Consoles:     backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
 		History:      m.history,
 		Repositories: &m.repositories,
+		BootChecker:  bootcheck.NewChecker(),
 		Guests:       backend.Guests{Agent: m.agent},
 		Instances:    backend.Instances{Engine: m.containers, Agent: m.agent, Etcd: m.appEtcd, View: m.view},
 		RunID:        s.member.Lease.RunID, HasKeys: func(ctx context.Context, id string) (bool, error) {

@@ -88,7 +88,7 @@ func importHost(ctx context.Context, sess *session.Session, c *client.Client, re
 	for _, one := range all {
 		s.VolumeIds, uris = append(s.VolumeIds, one.volume), append(uris, one.uri)
 	}
-	for _, h := range bootcheck.Check(ctx, req.GetName(), hardware.Bus(s.GetModel()), uris) {
+	for _, h := range bootcheck.NewChecker().Check(ctx, req.GetName(), hardware.Bus(s.GetModel()), uris) {
 		sess.Warn([]string{command.RenderHint(h)})
 	}
 	detach()

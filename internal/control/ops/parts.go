@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/bootcheck"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
@@ -71,6 +72,8 @@ type Parts struct {
 	History *history.Recorder
 	// Repositories holds the open backup repositories. The field may be nil.
 	Repositories *repo.Pool
+	// BootChecker inspects the disks of new machines.
+	BootChecker bootcheck.Checker
 	// Ledgers tracks the free capacity of the servers.
 	Ledgers *placement.Ledgers
 	// Lost returns the servers that are considered failed, each with the time at which this server

@@ -96,7 +96,7 @@ func TestInspect(t *testing.T) {
 		{"/dev/sda2 eth0 ata_piix gzip", "ide", nil},
 		{"UUID=1 eth0 mptspi gzip", "sata", []string{"driver", "no supported hardware"}},
 	} {
-		r, err := Inspect(t.Context(), []*io.SectionReader{buildDisk(t, guest, strings.Fields(c.guest)...)})
+		r, err := NewChecker().Inspect(t.Context(), []*io.SectionReader{buildDisk(t, guest, strings.Fields(c.guest)...)})
 		got := describe(r.Advice("m", c.bus))
 		if err != nil || len(got) != len(c.want) {
 			t.Fatalf("%s on %s: %q, %v", c.guest, c.bus, got, err)

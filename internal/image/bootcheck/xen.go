@@ -20,10 +20,11 @@ var kernelName = regexp.MustCompile(`^(vmlinuz-|vmlinux|bzImage)`)
 // InspectForXen looks for reasons why PV GRUB cannot boot a disk. It does not interpret the GRUB
 // configuration, so a disk without findings may still fail to boot. It has the same requirements as
 // Inspect.
-func InspectForXen(ctx context.Context, disk *io.SectionReader) (found *argonv1.CheckXenBootResponse, err error) {
+func (c Checker) InspectForXen(ctx context.Context, disk *io.SectionReader) (*argonv1.CheckXenBootResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
-	err = withFileSystems(ctx, []*io.SectionReader{disk}, func(systems []dir) { found = inspectForXen(ctx, systems) })
+	var found *argonv1.CheckXenBootResponse
+	err := c.withFileSystems(ctx, []*io.SectionReader{disk}, func(systems []dir) { found = inspectForXen(ctx, systems) })
 	return found, err
 }
 

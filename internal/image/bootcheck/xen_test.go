@@ -26,7 +26,7 @@ func TestInspectForXen(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			disk := buildDisk(t, "mkdir -p root/boot/grub; (cd root/boot; "+tt.script+"); /usr/sbin/mkfs.ext2 -qF -d root disk 1M")
-			if got, err := InspectForXen(t.Context(), disk); err != nil || !proto.Equal(got, tt.want) {
+			if got, err := NewChecker().InspectForXen(t.Context(), disk); err != nil || !proto.Equal(got, tt.want) {
 				t.Errorf("InspectForXen = {%v}, %v; want {%v}", got, err, tt.want)
 			}
 		})

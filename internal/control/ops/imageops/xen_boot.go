@@ -14,7 +14,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
-	"github.com/argon-cluster/argon/internal/image/bootcheck"
 )
 
 // xenBootTimeout bounds the inspection of an image, which normally takes about a second.
@@ -32,7 +31,7 @@ func (s Images) CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBootReque
 	if err != nil {
 		return nil, err
 	}
-	return bootcheck.InspectForXen(ctx, io.NewSectionReader(file, 0, info.Size()))
+	return s.Parts.BootChecker.InspectForXen(ctx, io.NewSectionReader(file, 0, info.Size()))
 }
 
 // InspectForXen runs CheckXenBoot on a server that has a copy of the image. It never asks a confined

@@ -21,7 +21,6 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/image"
-	"github.com/argon-cluster/argon/internal/image/bootcheck"
 )
 
 type machineImport = ops.Stream[argonv1.ImportMachineRequest, argonv1.ImportMachineResponse]
@@ -210,7 +209,7 @@ func createImportedMachine(ctx context.Context, p *ops.Parts, s Machines, req *a
 			}
 			report(image.Progress{Phase: "checking"})
 			if model := req.GetSpec().GetModel(); hardware.BoardOf(model.GetArchitecture()).IsPC() && !hardware.WantsXen(model) { // The check knows only QEMU's PC.
-				warnings = append(warnings, bootcheck.Check(ctx, req.GetName(), hardware.Bus(model), uris)...)
+				warnings = append(warnings, p.BootChecker.Check(ctx, req.GetName(), hardware.Bus(model), uris)...)
 			}
 			return nil
 		})
