@@ -142,6 +142,9 @@ func (o Options) commit(ctx context.Context, actions ...Action) error {
 				txn.Put(rec)
 			}
 		}
+		for _, rec := range a.Touch {
+			txn.Touch(rec)
+		}
 		for _, rec := range a.Delete {
 			txn.Delete(rec)
 		}

@@ -41,6 +41,9 @@ func (p *Planner) provisionVolumes(g *argonv1.App, m *argonv1.Machine) (Action, 
 			return Action{}, fmt.Errorf("create volume %s: %w", name, err)
 		}
 		a.Create = append(a.Create, v)
+		if store := catalog.Named(&p.st.Stores, v.GetStoreName()); store != nil {
+			a.Touch = append(a.Touch, store)
+		}
 	}
 	return a, nil
 }

@@ -22,6 +22,9 @@ type Action struct {
 	// Put and Delete list the records to write and to delete. Each record carries the revision that
 	// the planner read.
 	Put, Delete []proto.Message
+	// Touch lists records to write unchanged, so that the action conflicts with their removal. Several
+	// actions in a transaction may touch the same record.
+	Touch []proto.Message
 	// ClearStatus is the ID of a volume whose status should be deleted.
 	ClearStatus string
 	// ClearUsage is the ID of a server whose usage record should be deleted.

@@ -1,12 +1,14 @@
 package controller
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/driver/drivertest"
 )
@@ -50,5 +52,29 @@ func TestStoreWithoutReplicasDecidesWhenAMachineStarts(t *testing.T) {
 		if placed := m.GetAssignment().GetServerId() != ""; placed != (outage == "") || !strings.Contains(m.GetStatus().GetReason(), outage) {
 			t.Errorf("outage %q: placed = %t with reason %q", outage, placed, m.GetStatus().GetReason())
 		}
+	}
+}
+
+func TestAppVolumeConflictsWithRemovalOfItsStore(t *testing.T) {
+	ctx := t.Context()
+	records, err := catalog.Create(ctx, catalogtest.Start(t), &argonv1.Cluster{Id: "c"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	store := &argonv1.Store{Meta: &argonv1.Meta{Id: "big", Name: "big"}}
+	if err := records.Stores.Create(ctx, store); err != nil {
+		t.Fatal(err)
+	}
+	app := webApp()
+	app.Spec.Volumes = []*argonv1.AppVolume{{Name: "v-{instance}", Path: "/v", Storage: &argonv1.Storage{Store: "big"}}}
+	f := newAppCluster(t, app, "a")
+	f.Stores.Put("big", store)
+	creations := slices.DeleteFunc(f.plan(0), func(a Action) bool { return len(a.Create) == 0 })
+	if err := (Options{Store: records}).commit(ctx, creations...); err != nil || len(creations) != 3 {
+		t.Fatalf("commit %d instances: %v, want 3 in one transaction", len(creations), err)
+	}
+	store.Removing = true
+	if err := records.Stores.Put(ctx, store); !errors.Is(err, catalog.ErrConflict) {
+		t.Errorf("a removal that saw no volumes returned %v, want a conflict", err)
 	}
 }
