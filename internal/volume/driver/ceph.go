@@ -132,7 +132,8 @@ func (cephStore) Health(st *catalog.State, v *argonv1.Volume) (argonv1.VolumeHea
 		return degraded, record.Hint(record.StoreFull(v.GetStoreName()))
 	case status.GetHealth() == argonv1.StoreHealth_STORE_HEALTH_UNAVAILABLE:
 		return unavailable, detail
-	case status.GetHealth() == argonv1.StoreHealth_STORE_HEALTH_DEGRADED:
+	case status.GetHealth() != argonv1.StoreHealth_STORE_HEALTH_DEGRADED:
+	case status.GetRedundancyReduced(), status.GetInconsistentGroups() > 0: // Other warnings concern only the store.
 		return degraded, detail
 	}
 	return healthy, advice
