@@ -248,6 +248,7 @@ var diskDetails = []output.Column[*argonv1.DiskView]{
 	{Name: "problem", Value: func(v *argonv1.DiskView) output.Cell {
 		return output.Cell{Text: v.GetDisk().GetProblem(), Color: output.Red}
 	}},
+	output.Text("waiting for", (*argonv1.DiskView).GetWaitingFor),
 	{Name: "path", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetPath()) }},
 	{Name: "hardware", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetHardware()) }},
 	{Name: "utilization", Value: func(v *argonv1.DiskView) output.Cell {

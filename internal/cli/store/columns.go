@@ -121,6 +121,9 @@ func disks(v view) string {
 		if d.GetPhase() == cephrecord.OSDActive && !d.GetUp() {
 			condition = "down"
 		}
+		if d.GetWaitingFor() != "" {
+			condition += ", waiting for " + d.GetWaitingFor()
+		}
 		parts = append(parts, fmt.Sprintf("%s on %s (%s)", cephrecord.OSDName(d), v.GetServerNames()[d.GetServerId()], cmp.Or(d.GetProblem(), condition)))
 	}
 	return strings.Join(parts, ", ")

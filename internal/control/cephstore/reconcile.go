@@ -102,8 +102,12 @@ func (m *manager) advanceDisk(ctx context.Context, admin deploy.Admin, d *argonv
 		return nil
 	}
 	if step.ifSafe {
-		if safe, err := admin.SafeToDestroy(ctx, cephrecord.OSDName(d)); !safe {
+		blocker, err := admin.DestroyBlocker(ctx, cephrecord.OSDName(d))
+		if err != nil {
 			return err
+		}
+		if blocker != "" {
+			return m.recordPhase(ctx, d, d.GetPhase(), blocker)
 		}
 	}
 	if step.verb != "" {
@@ -111,10 +115,15 @@ func (m *manager) advanceDisk(ctx context.Context, admin deploy.Admin, d *argonv
 			return err
 		}
 	}
+	return m.recordPhase(ctx, d, step.phase, "")
+}
+
+// recordPhase records a disk's phase, and the condition that keeps the disk in that phase.
+func (m *manager) recordPhase(ctx context.Context, d *argonv1.CephDisk, to argonv1.CephDiskPhase, wait string) error {
 	_, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) {
 		for _, current := range s.GetDeployment().GetDisks() {
 			if proto.Equal(current, d) { // Otherwise the next pass decides again.
-				current.Phase = step.phase
+				current.Phase, current.WaitingFor = to, wait
 			}
 		}
 	})

@@ -20,8 +20,9 @@ func osdViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView) 
 		}
 		views = append(views, &argonv1.DiskView{
 			Server: s.GetMeta().GetName(), Store: store.GetMeta().GetName(), Phase: d.GetPhase(),
-			Disk:  &argonv1.Disk{Name: name, Id: d.GetUuid(), Path: d.GetPath(), Leaving: d.GetLeaving(), Problem: problem},
-			Usage: &argonv1.DiskUsage{Name: name, TotalBytes: d.GetSizeBytes(), FreeBytes: d.GetSizeBytes() - min(d.GetSizeBytes(), d.GetUsedBytes())},
+			WaitingFor: d.GetWaitingFor(),
+			Disk:       &argonv1.Disk{Name: name, Id: d.GetUuid(), Path: d.GetPath(), Leaving: d.GetLeaving(), Problem: problem},
+			Usage:      &argonv1.DiskUsage{Name: name, TotalBytes: d.GetSizeBytes(), FreeBytes: d.GetSizeBytes() - min(d.GetSizeBytes(), d.GetUsedBytes())},
 		})
 	}
 	return views

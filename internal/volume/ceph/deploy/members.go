@@ -83,14 +83,30 @@ func (a Admin) MoveHost(ctx context.Context, to Location) error {
 	return a.Do(ctx, append([]string{"osd", "crush", "move", to.Host}, to.parents()...))
 }
 
-// SafeToDestroy reports whether destroying an OSD would leave the durability of all data unchanged.
-func (a Admin) SafeToDestroy(ctx context.Context, osd string) (bool, error) {
-	var result struct {
-		Safe []int `json:"safe_to_destroy"`
-	}
+// DestroyBlocker returns the condition to wait for before an OSD is destroyed. It returns "" if
+// destroying the OSD would leave the durability of all data unchanged.
+func (a Admin) DestroyBlocker(ctx context.Context, osd string) (string, error) {
+	var result destroyCheck
 	err := a.JSON(ctx, &result, "ceph", "osd", "safe-to-destroy", osd)
 	if errors.Is(err, syscall.EBUSY) || errors.Is(err, syscall.EAGAIN) {
-		return false, nil
+		return destroyCheck{}.blocker(), nil
 	}
-	return len(result.Safe) == 1, err
+	return result.blocker(), err
+}
+
+// destroyCheck is the output of "ceph osd safe-to-destroy" for one OSD.
+type destroyCheck struct {
+	Safe []int `json:"safe_to_destroy"`
+	// Active lists the OSDs to which placement groups are still mapped.
+	Active []int
+}
+
+func (c destroyCheck) blocker() string {
+	switch {
+	case len(c.Safe) == 1:
+		return ""
+	case len(c.Active) > 0:
+		return "Ceph to move its placement groups to other disks"
+	}
+	return "all placement groups to be active and clean"
 }
