@@ -14,6 +14,7 @@ var table = []struct {
 }{
 	{argonv1.ErrorReason_ERROR_REASON_INVALID, connect.CodeInvalidArgument},
 	{argonv1.ErrorReason_ERROR_REASON_NO_CERTIFICATE, connect.CodeUnauthenticated},
+	{argonv1.ErrorReason_ERROR_REASON_INVALID_CREDENTIAL, connect.CodeUnauthenticated},
 	{argonv1.ErrorReason_ERROR_REASON_NOT_ALLOWED, connect.CodePermissionDenied},
 	{argonv1.ErrorReason_ERROR_REASON_NOT_FOUND, connect.CodeNotFound},
 	{argonv1.ErrorReason_ERROR_REASON_EXISTS, connect.CodeAlreadyExists},

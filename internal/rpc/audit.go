@@ -88,7 +88,8 @@ func (c auditedCall) result(ctx context.Context) (result argonv1.AuditResult, re
 		code = known.Detail.GetReason()
 	}
 	switch code {
-	case ops.ReasonNotAllowed, ops.ReasonNoCertificate, ops.ReasonLoginFailed, ops.ReasonRateLimited:
+	case ops.ReasonNotAllowed, ops.ReasonNoCertificate, ops.ReasonBadCredential,
+		ops.ReasonLoginFailed, ops.ReasonRateLimited:
 		return argonv1.AuditResult_AUDIT_RESULT_DENIED, record.FormatEnum(code)
 	}
 	return argonv1.AuditResult_AUDIT_RESULT_FAILED, record.FormatEnum(code)

@@ -159,7 +159,8 @@ func checkCredential(st *catalog.State, c ops.Caller, now time.Time) error {
 	switch c.Kind {
 	case ops.Bearer:
 		if r := st.Credentials.Get(c.ID); !active || authn.Expired(r, now) || r.GetType() == argonv1.CredentialType_CREDENTIAL_TYPE_LOGIN_LINK {
-			return ops.Errorf(ops.ReasonNoCertificate, "the session or API token has expired or was revoked").Suggest(ops.Remedy(ops.ActionLogIn, "session", ""))
+			return ops.Errorf(ops.ReasonBadCredential, "the session or API token has expired or was revoked").
+				Suggest(ops.Remedy(ops.ActionLogIn, "session", ""))
 		}
 	case ops.Client, ops.Monitor:
 		// Only the record says whose certificate this is, so a certificate without one is refused.

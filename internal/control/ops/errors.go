@@ -22,6 +22,7 @@ import (
 const (
 	ReasonInvalid       = argonv1.ErrorReason_ERROR_REASON_INVALID
 	ReasonNoCertificate = argonv1.ErrorReason_ERROR_REASON_NO_CERTIFICATE
+	ReasonBadCredential = argonv1.ErrorReason_ERROR_REASON_INVALID_CREDENTIAL
 	ReasonNotAllowed    = argonv1.ErrorReason_ERROR_REASON_NOT_ALLOWED
 	ReasonNotFound      = argonv1.ErrorReason_ERROR_REASON_NOT_FOUND
 	ReasonExists        = argonv1.ErrorReason_ERROR_REASON_EXISTS

@@ -1,0 +1,18 @@
+package rpc
+
+import (
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/authz"
+)
+
+func TestRevokedCredentialIsAuditedAsInvalid(t *testing.T) {
+	w := newTenants(t)
+	user := w.member("gone", authz.Viewer, "shop")
+	w.root.ok("RemoveUser", `{"name": "gone"}`)
+	user.fails("revoked", "ListMachines", "{}")
+	if log := w.root.ok("ListEvents", `{"kind": %q}`, record.AuditKind); !log.has("invalid-credential") {
+		t.Errorf("the audit log lacks the reason: %s", log)
+	}
+}
