@@ -30,3 +30,6 @@ func AppNoun(g *argonv1.App) string {
 // AcceptsMounts reports whether a server may mount shares. Unlike a workload, a server's own mount does
 // not need the compute role.
 func AcceptsMounts(s *argonv1.Server) bool { return s != nil && !s.GetWitness() && s.GetDrain() == nil }
+
+// ServesShare reports whether a container is a share's file server or a server's mount of a share.
+func ServesShare(s *argonv1.MachineSpec) bool { return IsFileServer(s) || ServerMount(s) != nil }

@@ -181,6 +181,9 @@ func replace[M proto.Message](dst, src M) {
 // countProject adds the workloads and volumes of the selected project to the totals in res.
 func countProject(res *argonv1.StatusResponse, st *catalog.State) {
 	for m := range st.Machines.InProject() {
+		if record.ServesShare(m.GetSpec()) {
+			continue
+		}
 		total, running := &res.MachinesTotal, &res.MachinesRunning
 		if record.IsContainer(m) {
 			total, running = &res.InstancesTotal, &res.InstancesRunning

@@ -124,7 +124,7 @@ func anyServer(st *catalog.State, match func(*argonv1.Server) bool) bool {
 // IsBuiltIn reports whether a container runs a part of Argon: a file server, a server's mount of a
 // share, or a message bus.
 func IsBuiltIn(s *argonv1.MachineSpec) bool {
-	return record.IsFileServer(s) || record.ServerMount(s) != nil || s.GetContainer().GetBus()
+	return record.ServesShare(s) || s.GetContainer().GetBus()
 }
 
 // Reserved describes a record that only cluster admins may create, change or remove, because it
