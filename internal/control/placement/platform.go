@@ -25,7 +25,7 @@ func freePools(st *catalog.State, s *argonv1.Server) memoryPools {
 	dom0 := saturatingSub(s.GetCapacity().GetMemoryBytes(), domains)
 	free := memoryPools{dom0: saturatingSub(dom0, memoryReserve(dom0), cephMemory(cephrecord.DeployedStore(st), s)), domains: domains}
 	for m := range st.MachinesOn(s.GetMeta().GetId()) {
-		pool := free.of(isDomain(m, s))
+		pool := free.of(isDomain(st, m, s))
 		*pool = saturatingSub(*pool, NeedOf(m).MemoryOn(s))
 	}
 	return free
@@ -40,11 +40,18 @@ func (p *memoryPools) of(domain bool) *uint64 {
 }
 
 // isDomain reports whether a workload runs, or is about to run, on the server as a Xen domain.
-func isDomain(m *argonv1.Machine, s *argonv1.Server) bool {
+func isDomain(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) bool {
 	if status := m.GetStatus(); record.GuestIn(status.GetState()) && status.GetEpoch() == m.GetAssignment().GetEpoch() {
 		return status.GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN
 	}
-	return NeedOf(m).Platform.UsesXen(s)
+	return NeedOf(m).Platform.UsesXen(s) && !HasFloppy(st, m)
+}
+
+// HasFloppy reports whether a floppy disk is inserted, which only QEMU's PC supports.
+func HasFloppy(st *catalog.State, m *argonv1.Machine) bool {
+	return slices.ContainsFunc(m.GetSpec().GetVolumeIds(), func(id string) bool {
+		return st.Volumes.Get(id).GetMedium() == argonv1.Medium_MEDIUM_FLOPPY
+	})
 }
 
 // FreeFor is like Free, but counts only the memory that the given workload can use.

@@ -49,7 +49,7 @@ func (a preemptionCost) compare(b preemptionCost) int {
 func (l *Ledger) selectVictims(t *chooser, c *candidate, mayStop func(*argonv1.Machine) bool) (stopped []*argonv1.Machine, cost preemptionCost) {
 	var there []*argonv1.Machine
 	for m := range l.st.MachinesOn(c.id()) {
-		if m.GetAssignment().GetServerId() == c.id() && mayStop(m) && (!c.xen || isDomain(m, c.server) == t.usesXen(c)) {
+		if m.GetAssignment().GetServerId() == c.id() && mayStop(m) && (!c.xen || isDomain(l.st, m, c.server) == t.usesXen(c)) {
 			there = append(there, m)
 		}
 	}

@@ -16,7 +16,6 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/placement"
-	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -59,7 +58,7 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	if err := setDevices(p, st, txn, m, req); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(planPlatformChange(st, txn, old, m), checkPlatform(m, req.GetInsertFloppy() != "" || machines.HasFloppy(st, m))); err != nil {
+	if err := cmp.Or(planPlatformChange(st, txn, old, m), checkPlatform(m, req.GetInsertFloppy() != "" || placement.HasFloppy(st, m))); err != nil {
 		return nil, err
 	}
 	if err := planShares(st, txn, old, m); err != nil {

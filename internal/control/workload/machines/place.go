@@ -78,15 +78,10 @@ func lacks(st *catalog.State, m *argonv1.Machine, feature argonv1.HostAccess) bo
 
 // PlatformOf returns the hypervisors on which a machine can boot.
 func PlatformOf(st *catalog.State, m *argonv1.Machine) hardware.Platform {
-	if HasFloppy(st, m) {
+	if placement.HasFloppy(st, m) {
 		return hardware.Platform{}
 	}
 	return hardware.PlatformOf(m.GetSpec())
-}
-
-// HasFloppy reports whether a floppy disk is inserted, which only QEMU's PC supports.
-func HasFloppy(st *catalog.State, m *argonv1.Machine) bool {
-	return slices.ContainsFunc(m.GetSpec().GetVolumeIds(), func(id string) bool { return st.Volumes.Get(id).GetMedium() == argonv1.Medium_MEDIUM_FLOPPY })
 }
 
 // requiredCPULevel returns the x86-64 microarchitecture level that a server must support if the

@@ -106,3 +106,13 @@ func TestAppsFollowTheirImage(t *testing.T) {
 		}
 	}
 }
+
+func TestStartingMachineWithFloppyUsesDom0Memory(t *testing.T) {
+	f := mixedCluster()
+	f.Volumes.Put("floppy", &argonv1.Volume{Medium: argonv1.Medium_MEDIUM_FLOPPY})
+	f.machineWith(t, "first", "xen", `memory_bytes: 2147483648 volume_ids: "floppy"`).Status = nil
+	domain := f.machineWith(t, "second", "", "model { hypervisor: HYPERVISOR_XEN } memory_bytes: 16106127360")
+	if _, err := Place(f.ledger(), domain); err != nil {
+		t.Error(err)
+	}
+}
