@@ -12,6 +12,7 @@ package share
 import (
 	"fmt"
 	"net/netip"
+	"strings"
 )
 
 // Port is the TCP port on which every share is served.
@@ -105,10 +106,10 @@ func (m Mount) Options() string {
 	return fmt.Sprintf("vers=4.2,hard,proto=%s,addr=%s", protocol, m.Address)
 }
 
-// FstabFields returns the six fields of the mount's entry in fstab(5). With systemd, logins and
-// most services wait for the mount, but an unreachable share only delays the boot.
-func (m Mount) FstabFields() []string {
-	options := m.Options() + ",nosuid,nodev,_netdev,nofail,x-systemd.before=remote-fs.target"
+// FstabFields returns the six fields of the mount's entry in fstab(5), with any extra options. BusyBox's
+// mount accepts the other options.
+func (m Mount) FstabFields(extra ...string) []string {
+	options := strings.Join(append([]string{m.Options(), "nosuid,nodev,_netdev"}, extra...), ",")
 	if m.ReadOnly {
 		options += ",ro"
 	}

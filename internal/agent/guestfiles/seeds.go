@@ -41,7 +41,8 @@ func (s Seeds) Write(ctx context.Context, dir string, m *argonv1.Machine) (strin
 	}
 	var fstab [][]string
 	for _, mount := range mounts {
-		fstab = append(fstab, mount.FstabFields())
+		// With systemd, logins and most services wait for the mount, but an unreachable share only delays the boot.
+		fstab = append(fstab, mount.FstabFields("nofail", "x-systemd.before=remote-fs.target"))
 	}
 	files, err := seed.Files(m, fstab...)
 	if err != nil {
