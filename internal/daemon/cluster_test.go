@@ -24,6 +24,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/host/supervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
@@ -36,6 +37,7 @@ func (nopSupervisor) LimitDeadline(context.Context, time.Duration) error     { r
 func (nopSupervisor) Guests(context.Context) ([]supervisor.Guest, error)     { return nil, nil }
 func (nopSupervisor) Permit(context.Context, map[string]time.Duration) error { return nil }
 func (nopSupervisor) Resume(context.Context, string, time.Duration) error    { return nil }
+func (nopSupervisor) Exit(string) *proc.Exit                                 { return nil }
 func (nopSupervisor) Kill(context.Context, string) error                     { return nil }
 func (nopSupervisor) Ready(context.Context) error                            { return nil }
 func (nopSupervisor) Status(context.Context, bool, string) error             { return nil }

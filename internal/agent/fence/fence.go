@@ -12,6 +12,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/network"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/host/supervisor"
 )
 
@@ -21,6 +22,7 @@ type Supervisor interface {
 	Permit(ctx context.Context, until map[string]time.Duration) error
 	Resume(ctx context.Context, id string, checked time.Duration) error
 	Kill(ctx context.Context, id string) error
+	Exit(id string) *proc.Exit
 }
 
 // Networks blocks the traffic of guests that may not run. See network.Reconciler for the methods.

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/network"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/boottime"
+	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/host/supervisor"
 )
 
@@ -24,6 +25,7 @@ import (
 type fakeSupervisor struct {
 	guests map[string]*supervisor.Guest
 	killed []string
+	exits  map[string]*proc.Exit
 	// onPermit and onResume, if set, run before the request takes effect.
 	onPermit func(map[string]time.Duration)
 	onResume func() error
@@ -62,6 +64,8 @@ func (s *fakeSupervisor) Kill(_ context.Context, id string) error {
 	s.killed = append(s.killed, id)
 	return nil
 }
+
+func (s *fakeSupervisor) Exit(id string) *proc.Exit { return s.exits[id] }
 
 type fakeNetworks struct {
 	lease   time.Duration
@@ -178,6 +182,18 @@ func TestRecovery(t *testing.T) {
 	}
 	if got, want := f.Stats(t.Context()), (Stats{Lapses: 1, Lapsed: 10 * time.Second, Resumed: 1, KeptRunning: 1, Killed: 1}); got != want {
 		t.Errorf("stats = %+v, want %+v", got, want)
+	}
+}
+
+func TestExitedGuestIsNotReportedAsKilled(t *testing.T) {
+	f := newFixture(t, newMachine("done", 1), newMachine("fenced", 1))
+	f.lapse()
+	clear(f.guests.guests)
+	f.guests.exits = map[string]*proc.Exit{"done-1": {Code: 0}, "fenced-1": {Code: -1}}
+	f.renew()
+	f.pass()
+	if got := strings.Join(f.events, "\n"); !strings.HasSuffix(got, "killed: fenced") {
+		t.Errorf("events: %s, want only the fenced guest as killed", got)
 	}
 }
 

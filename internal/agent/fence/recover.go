@@ -40,6 +40,7 @@ func (c *Coordinator) recoverGuests(ctx context.Context, known []guest) ([]guest
 	guests = slices.DeleteFunc(guests, func(g guest) bool { return g.Lapsed != 0 && !contains(resumed, g) })
 	if o := c.settle(lease, lapsed); o != nil {
 		o.resumed = resumed
+		known = slices.DeleteFunc(slices.Clone(known), c.exitedWithoutSignal)
 		for _, g := range slices.Concat(known, lapsed) {
 			if !contains(guests, g) && !contains(o.killed, g) {
 				o.killed = append(o.killed, g)
@@ -48,6 +49,12 @@ func (c *Coordinator) recoverGuests(ctx context.Context, known []guest) ([]guest
 		c.report(o)
 	}
 	return guests, nil
+}
+
+// exitedWithoutSignal reports whether a guest has exited and was not killed.
+func (c *Coordinator) exitedWithoutSignal(g guest) bool {
+	exit := c.Supervisor.Exit(g.ID)
+	return exit != nil && exit.Code >= 0
 }
 
 func contains(list []guest, g guest) bool {
