@@ -61,7 +61,7 @@ const taskColumns = (): TableProps<Live<"task">>["columns"] => [
     value: (t) => t.record.result,
     cell: (t) => (isRunning(t) ? <TaskProgress task={t.record} /> : t.record.result),
   },
-  col.project(),
+  col.project((t) => (t.record.inProject ? t.project : "")),
   col.text("Started by", (t) => t.record.startedBy, 130),
   col.time("Started", (t) => t.meta.created),
 ];

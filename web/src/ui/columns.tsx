@@ -14,9 +14,8 @@ export const col = {
     cell: (row) => <strong>{path ? <Link to={path(row)}>{row.name}</Link> : row.name}</strong>,
   }),
   /** The project is shown only if the list spans several projects. */
-  project: <Row extends { project: string }>(): Column<Row> | false =>
-    !currentProject.value &&
-    live.project.all.length > 1 && { title: "Project", width: 100, value: (row) => row.project },
+  project: <Row extends { project: string }>(value = (row: Row) => row.project): Column<Row> | false =>
+    !currentProject.value && live.project.all.length > 1 && { title: "Project", width: 100, value },
   state: <Row,>(value: (row: Row) => string, title = "State"): Column<Row> => ({
     title,
     value,

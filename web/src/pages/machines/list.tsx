@@ -58,13 +58,17 @@ function bulk(machines: Live<"machine">[], single: (m: Live<"machine">) => Actio
   };
 }
 
+/** Returns the vCPUs and memory that a machine has now. The spec may apply only after a restart. */
+const currentSize = ({ record, view }: Live<"machine">) =>
+  (view.pendingRestart.length > 0 && record.assignment?.activeHardware) || record.spec;
+
 export const machineColumns = (): TableProps<Live<"machine">>["columns"] => [
   col.name((m) => pathOf("machines", m)),
   col.state((m) => machineState(m.record)),
   col.project(),
   col.server((m) => m.view.serverName),
-  col.text("vCPUs", (m) => m.record.spec?.cpus, 75),
-  col.size("Memory", (m) => m.record.spec?.memoryBytes),
+  col.text("vCPUs", (m) => currentSize(m)?.cpus, 75),
+  col.size("Memory", (m) => currentSize(m)?.memoryBytes),
   {
     title: "Address",
     width: 140,

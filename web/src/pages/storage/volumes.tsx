@@ -187,6 +187,12 @@ function snapshotActions(s: SnapshotRow, machine?: string): Actions {
   ];
 }
 
+/** Names a checkpoint's snapshot after the checkpoint, because the snapshot's own name is generated. */
+function snapshotTitle(s: SnapshotRow) {
+  const checkpoint = live.checkpoint.get(s.group);
+  return checkpoint ? `Checkpoint ${checkpoint.name}` : s.name;
+}
+
 /** Lists the snapshots of volumes. With a machine, rollback and removal apply to all of its disks. */
 export function Snapshots({
   volumes,
@@ -206,7 +212,7 @@ export function Snapshots({
       actions={actions}
       menu={(s) => snapshotActions(s, machine)}
       columns={[
-        col.text("Name", (s) => s.name),
+        col.text("Name", snapshotTitle),
         col.state((s) => (s.removing ? "removing" : enumName(SnapshotState, s.state))),
         col.project(),
         col.text("Volume", (s) => s.volume),
