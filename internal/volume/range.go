@@ -3,9 +3,12 @@ package volume
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"fmt"
 	"iter"
 	"slices"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // Range is the half-open byte range [Start, End) of a volume.
@@ -71,4 +74,20 @@ func SparseWrite(off int64, data []byte) *Request {
 		return &Request{Op: OpZero, Off: off, Len: int64(len(data))}
 	}
 	return &Request{Op: OpWrite, Off: off, Len: int64(len(data)), Data: data}
+}
+
+// ForEachRange calls f for the ranges, with at most limit calls at a time, and returns the first error.
+func ForEachRange(ctx context.Context, ranges iter.Seq[Range], limit int, f func(context.Context, Range) error) error {
+	g, running := errgroup.WithContext(ctx)
+	g.SetLimit(limit)
+	for r := range ranges {
+		if running.Err() != nil {
+			break
+		}
+		g.Go(func() error { return f(running, r) })
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	return context.Cause(ctx)
 }

@@ -1,16 +1,12 @@
 package move
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"iter"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -107,7 +103,8 @@ func (c *copier) synchronize(ctx context.Context) error {
 // and is therefore correct whichever change was last. If throttle is true, a large backlog pauses the volume.
 func (c *copier) copyChanges(ctx context.Context, throttle bool) error {
 	written, zeroed := c.dirty.take()
-	err := forEach(ctx, volume.SplitRanges(zeroed, windowSize), func(ctx context.Context, r volume.Range) error {
+	windows := volume.SplitRanges(zeroed, windowSize)
+	err := volume.ForEachRange(ctx, windows, queueDepth, func(ctx context.Context, r volume.Range) error {
 		return do(ctx, "target", c.target, &volume.Request{Op: volume.OpZero, Off: r.Start, Len: r.Len()})
 	})
 	if err != nil {
@@ -121,7 +118,8 @@ func (c *copier) copyChanges(ctx context.Context, throttle bool) error {
 }
 
 func (c *copier) copyRanges(ctx context.Context, ranges []volume.Range, skipZeros bool) error {
-	return forEach(ctx, volume.SplitRanges(ranges, chunkSize), func(ctx context.Context, r volume.Range) error {
+	chunks := volume.SplitRanges(ranges, chunkSize)
+	return volume.ForEachRange(ctx, chunks, queueDepth, func(ctx context.Context, r volume.Range) error {
 		read := &volume.Request{Op: volume.OpRead, Off: r.Start, Len: r.Len(), Data: make([]byte, r.Len())}
 		if err := do(ctx, "source", c.source, read); err != nil {
 			return err
@@ -132,19 +130,6 @@ func (c *copier) copyRanges(ctx context.Context, ranges []volume.Range, skipZero
 		}
 		return do(ctx, "target", c.target, write)
 	})
-}
-
-// forEach calls f concurrently for the ranges, and returns the first error.
-func forEach(ctx context.Context, ranges iter.Seq[volume.Range], f func(context.Context, volume.Range) error) error {
-	g, running := errgroup.WithContext(ctx)
-	g.SetLimit(queueDepth)
-	for r := range ranges {
-		if running.Err() != nil {
-			break
-		}
-		g.Go(func() error { return f(running, r) })
-	}
-	return cmp.Or(g.Wait(), context.Cause(ctx))
 }
 
 // do executes a request. After an error, the device may still be using the request.

@@ -2,14 +2,12 @@ package rbd
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"sync"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -112,22 +110,15 @@ func (a *attachment) restore(s *session, snapshot image) error {
 	}
 	defer source.close()
 	a.rollbackTotal.Store(volume.TotalLen(ranges))
-	g, ctx := errgroup.WithContext(a.ctx)
-	g.SetLimit(rollbackDepth)
-	for chunk := range volume.SplitRanges(ranges, rollbackChunk) {
-		if ctx.Err() != nil {
-			break
+	chunks := volume.SplitRanges(ranges, rollbackChunk)
+	return volume.ForEachRange(a.ctx, chunks, rollbackDepth, func(_ context.Context, chunk volume.Range) error {
+		defer a.rollbackDone.Add(chunk.Len())
+		data, err := readIfDifferent(source, s.gateway, chunk)
+		if data == nil {
+			return err
 		}
-		g.Go(func() error {
-			defer a.rollbackDone.Add(chunk.Len())
-			data, err := readIfDifferent(source, s.gateway, chunk)
-			if data == nil {
-				return err
-			}
-			return s.gateway.do(volume.SparseWrite(chunk.Start, data))
-		})
-	}
-	return cmp.Or(g.Wait(), a.ctx.Err())
+		return s.gateway.do(volume.SparseWrite(chunk.Start, data))
+	})
 }
 
 // readIfDifferent returns the data of one image in a range, or nil if another image has the same.
