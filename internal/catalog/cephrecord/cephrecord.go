@@ -58,6 +58,10 @@ func RunsCeph(s *argonv1.Store, serverID string) bool {
 	return MonitorOn(s, serverID) != nil || len(OSDsOn(s, serverID)) > 0
 }
 
+// SpareReplicas returns the number of replicas that a deployed store can lose and still serve I/O.
+// Ceph's min_size is size - size/2.
+func SpareReplicas(d *argonv1.CephDeployment) int { return int(d.GetReplicas() / 2) }
+
 // DropCephServers deletes the monitors and disks of the selected servers from a deployment.
 func DropCephServers(d *argonv1.CephDeployment, drop func(serverID string) bool) {
 	d.Monitors = slices.DeleteFunc(d.Monitors, func(m *argonv1.CephMonitor) bool { return drop(m.GetServerId()) })

@@ -23,9 +23,9 @@ func (c shutdownCheck) ceph() (risks []ShutdownRisk) {
 			absent[disk.GetServerId()] = true
 		}
 	}
-	switch tolerated := int(d.GetReplicas() / 2); { // Ceph's min_size is size - size/2.
+	switch {
 	case len(cephrecord.OSDsOn(s, c.serverID)) == 0 || !absent[c.serverID]:
-	case len(absent) > tolerated:
+	case len(absent) > cephrecord.SpareReplicas(d):
 		risks = append(risks, ShutdownRisk{Text: "store " + name + " would have too few replicas to serve I/O", Data: true})
 	case s.GetStatus().GetRedundancyReduced():
 		risks = append(risks, ShutdownRisk{Text: "store " + name + " is still restoring its redundancy", Data: true, Temporary: true})

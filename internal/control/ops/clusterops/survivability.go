@@ -126,8 +126,7 @@ func (t *tolerance) addStore(s *argonv1.Store) {
 			}
 		}
 	}
-	replicas := int(d.GetReplicas())
-	spare := replicas / 2      // Ceph's min_size is size - size/2.
+	replicas, spare := int(d.GetReplicas()), cephrecord.SpareReplicas(d)
 	if len(zones) < replicas { // One zone can hold several replicas.
 		t.require(slices.Collect(maps.Keys(servers)), len(servers)-spare)
 	}
