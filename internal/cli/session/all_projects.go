@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"strings"
+	"sync/atomic"
 
 	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
@@ -22,6 +23,7 @@ func (s *Session) AddAllProjectsFlag(cmd *cobra.Command) {
 // acrossProjects makes each List RPC of a project continue with the next project after its last
 // page. The caller sees page tokens that consist of a project, a space, and the server's token.
 func acrossProjects(whoAmI func(context.Context) (*argonv1.WhoAmIResponse, error)) connect.UnaryInterceptorFunc {
+	var cached atomic.Pointer[argonv1.WhoAmIResponse]
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 			method := req.Spec().Schema.(protoreflect.MethodDescriptor)
@@ -29,11 +31,15 @@ func acrossProjects(whoAmI func(context.Context) (*argonv1.WhoAmIResponse, error
 			if perm := proto.GetExtension(method.Options(), argonv1.E_Permission).(*argonv1.Permission); in == nil || perm.GetScope() != argonv1.AccessScope_ACCESS_SCOPE_PROJECT {
 				return next(ctx, req)
 			}
-			me, err := whoAmI(ctx)
-			if err != nil {
-				return nil, err
-			}
 			request := req.Any().(proto.Message).ProtoReflect()
+			if cached.Load() == nil || !request.Has(in) { // Each listing reads the projects once.
+				me, err := whoAmI(ctx)
+				if err != nil {
+					return nil, err
+				}
+				cached.Store(me)
+			}
+			me := cached.Load()
 			project, token, _ := strings.Cut(request.Get(in).String(), " ")
 			project = cmp.Or(project, projectAfter(me, ""))
 			request.Set(in, protoreflect.ValueOfString(token))

@@ -119,13 +119,13 @@ snapshotted at the same instant.`,
 	cmd.Flags().StringToStringVar(&labels, "label", nil, "label to set on the snapshot, as KEY=VALUE (repeatable)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		p := m.paths(args)[0]
-		return Take(ctx, sess, c, *f, &argonv1.CreateSnapshotRequest{Volume: p.volume, Machine: m.name, Name: p.name, Labels: labels})
+		return take(ctx, sess, c, *f, &argonv1.CreateSnapshotRequest{Volume: p.volume, Machine: m.name, Name: p.name, Labels: labels})
 	})
 	return cmd
 }
 
-// Take takes a snapshot and prints it.
-func Take(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, req *argonv1.CreateSnapshotRequest) error {
+// take takes a snapshot and prints it.
+func take(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, req *argonv1.CreateSnapshotRequest) error {
 	res, err := session.CallWithProgress(ctx, sess, "taking snapshot "+req.GetName(), c.Snapshots.CreateSnapshot, req)
 	if err != nil {
 		return err
@@ -149,7 +149,7 @@ back to it with argon snapshot ls|rm|rollback --machine NAME.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		return Take(ctx, sess, c, *f, &argonv1.CreateSnapshotRequest{Machine: args[0], Name: args[1]})
+		return take(ctx, sess, c, *f, &argonv1.CreateSnapshotRequest{Machine: args[0], Name: args[1]})
 	})
 	return cmd
 }
