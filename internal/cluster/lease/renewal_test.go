@@ -65,12 +65,9 @@ func TestLateRenewal(t *testing.T) {
 		"leader hangs":              {[]time.Duration{time.Hour, redirecting, redirecting}, 1500 * ms, 1500 * ms},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			began, until := time.Now(), time.Duration(0)
-			k := &leaseRenewer{
-				leases: &slowVoters{after: c.after}, lease: &leaseState{}, times: timesOf(nil), log: slog.New(slog.DiscardHandler),
-				boottime: func() time.Duration { return time.Since(began) }, servers: func() int { return 0 },
-				onRenewed: func(u time.Duration) { until = u },
-			}
+			var until time.Duration
+			k := newRenewer(&slowVoters{after: c.after}, 0)
+			k.onRenewed = func(u time.Duration) { until = u }
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			defer k.closeStream()
@@ -78,6 +75,16 @@ func TestLateRenewal(t *testing.T) {
 				t.Errorf("%s: renewed at %v until %v, %v; want at %v until %v", name, k.boottime(), until, err, c.at, k.until(c.sent))
 			}
 		})
+	}
+}
+
+// newRenewer returns a renewer in a cluster of the given size. Its clock starts at zero.
+func newRenewer(voters etcdserverpb.LeaseClient, servers int) *leaseRenewer {
+	began := time.Now()
+	return &leaseRenewer{
+		leases: voters, lease: &leaseState{}, times: timesOf(nil), log: slog.New(slog.DiscardHandler),
+		boottime: func() time.Duration { return time.Since(began) }, servers: func() int { return servers },
+		onRenewed: func(time.Duration) {},
 	}
 }
 
@@ -99,12 +106,7 @@ func (v *leaderlessFirst) LeaseKeepAlive(ctx context.Context, _ ...grpc.CallOpti
 // A voter that is cut off from the leader must renew its lease through the third voter.
 func TestRenewalSkipsVoterWithoutLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
-		k := &leaseRenewer{
-			leases: &leaderlessFirst{}, lease: &leaseState{}, times: timesOf(nil), log: slog.New(slog.DiscardHandler),
-			boottime: func() time.Duration { return time.Since(began) }, servers: func() int { return 3 },
-			onRenewed: func(time.Duration) {},
-		}
+		k := newRenewer(&leaderlessFirst{}, 3)
 		ctx, cancel := context.WithTimeout(t.Context(), k.until(0))
 		defer cancel()
 		defer k.closeStream()
@@ -119,15 +121,12 @@ func TestRenewalSkipsVoterWithoutLeader(t *testing.T) {
 func TestOverdueRenewalsBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const renewers, limitEach = 200, 13
-		began, voters := time.Now(), &slowVoters{after: []time.Duration{time.Hour}}
+		voters := &slowVoters{after: []time.Duration{time.Hour}}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		var all sync.WaitGroup
 		for range renewers {
-			k := &leaseRenewer{
-				leases: voters, lease: &leaseState{}, times: timesOf(nil), log: slog.New(slog.DiscardHandler),
-				boottime: func() time.Duration { return time.Since(began) }, servers: func() int { return 5000 },
-			}
+			k := newRenewer(voters, 5000)
 			all.Go(func() { _ = k.renew(ctx, 1) }) // It ends with the context.
 		}
 		all.Wait()
