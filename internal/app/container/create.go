@@ -53,6 +53,8 @@ type VolumeRequest struct {
 	Bytes  int64  `json:"bytes"`
 	// Sync flushes all volumes instead.
 	Sync bool `json:"sync,omitempty"`
+	// Check changes nothing, and fails with the cause if the helper has killed the container.
+	Check bool `json:"check,omitempty"`
 }
 
 // setupHelper is the shim's handle to the setup helper process.

@@ -143,6 +143,11 @@ func runContainer(dir string, networkArgs []string, log io.Writer) (_ Exit, err 
 	end()
 	serving.Wait()
 	exit.HealthFailure = healthFailure
+	if exit.Signal == unix.SignalName(unix.SIGKILL) && !k.killed.Load() && k.helper.servesVolumes {
+		if cause := k.helper.call(VolumeRequest{Check: true}); cause != nil {
+			exit.StorageFailure = cause.Error()
+		}
+	}
 	return exit, err
 }
 

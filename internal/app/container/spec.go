@@ -216,6 +216,8 @@ type Exit struct {
 	Error string `json:"error,omitempty"`
 	// HealthFailure is set if the container was stopped because its health check failed.
 	HealthFailure string `json:"health_failure,omitempty"`
+	// StorageFailure is set if the container was killed because a volume or a share became unusable.
+	StorageFailure string `json:"storage_failure,omitempty"`
 	// At is the exit time. It is zero if the container was killed together with its shim.
 	At time.Time `json:"at,omitzero"`
 }

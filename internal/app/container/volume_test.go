@@ -163,3 +163,21 @@ func TestSync(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestExitNamesFailedVolume(t *testing.T) {
+	h := newHost(t)
+	_, socket := newVolume(t)
+	s := shell("sleep 3600")
+	s.Mounts = []container.Mount{{Source: socket, Target: "/data"}}
+	c := h.run(t, s)
+	servers := pids(t, socket)
+	if len(servers) == 0 {
+		t.Skip("the volume uses the kernel's NBD client, and has no process to kill")
+	}
+	if err := unix.Kill(servers[0], unix.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	if exit := wait(t, c); !strings.Contains(exit.StorageFailure, "device has failed") {
+		t.Errorf("exit = %+v, want the failure of the volume", exit)
+	}
+}

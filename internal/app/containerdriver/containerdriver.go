@@ -305,6 +305,8 @@ func (g *guest) ExitReason() string {
 		return exit.HealthFailure
 	case exit.OutOfMemory:
 		return "out of memory"
+	case exit.StorageFailure != "":
+		return exit.StorageFailure
 	case exit.Signal != "":
 		return "signal " + exit.Signal
 	}

@@ -3,7 +3,6 @@ package setup
 import (
 	"context"
 	"fmt"
-	"io"
 	"os"
 	"sync"
 
@@ -46,16 +45,15 @@ func (k *creator) mountCeph(ctx context.Context, c *cephClients, m share.Mount, 
 	return err
 }
 
-// serveShares starts the relay and watches the mounts until closeShares is called. It kills the
-// container after a failure, because only a new container can get a new session.
-func (c *cephClients) serveShares(main *os.Process, log io.Writer) {
+// serveShares starts the relay and watches the mounts until closeShares is called. It calls kill
+// after a failure, because only a new container can get a new session.
+func (c *cephClients) serveShares(kill func(cause error)) {
 	ctx, stop := context.WithCancel(context.Background())
 	c.stop = stop
 	start := func(run func(context.Context) error) {
 		c.serving.Go(func() {
 			if err := run(ctx); err != nil {
-				fmt.Fprintf(log, "%v; killing the container\n", err)
-				_ = main.Kill() // fails only if the process has exited
+				kill(err)
 			}
 		})
 	}

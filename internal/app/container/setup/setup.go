@@ -18,7 +18,6 @@ import (
 	"sync/atomic"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
-	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/container/disk"
@@ -78,8 +77,9 @@ func Run(ctx context.Context, args []string, log io.Writer) error {
 	if err != nil || !made.response.ServesVolumes {
 		return err
 	}
-	mounts.serveShares(made.main, log)
-	return serveVolumes(shim, made.main, mounts, log)
+	main := &mainProcess{process: made.main, log: log}
+	mounts.serveShares(main.kill)
+	return serveVolumes(shim, main, mounts)
 }
 
 // handleCreate receives the shim's request and creates the container.
@@ -213,18 +213,37 @@ func endlessPipe() (*os.File, error) {
 	return os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", r.Fd()), os.O_RDWR, 0)
 }
 
+// mainProcess kills a container whose storage has failed, and records the first cause for the shim.
+type mainProcess struct {
+	process *os.Process
+	log     io.Writer
+	cause   atomic.Pointer[error]
+}
+
+func (p *mainProcess) kill(cause error) {
+	p.cause.CompareAndSwap(nil, &cause)
+	fmt.Fprintf(p.log, "%v; killing the container\n", cause)
+	_ = p.process.Kill() // This fails only if the process has exited.
+}
+
+func (p *mainProcess) killCause() error {
+	if cause := p.cause.Load(); cause != nil {
+		return *cause
+	}
+	return nil
+}
+
 // serveVolumes keeps a container's volumes mounted until the shim signals that the container has
 // exited. It kills the container if a volume becomes unusable. Otherwise the container would see
 // I/O errors that come from a fault on the host and not from the volume.
-func serveVolumes(shim link.Conn, main *os.Process, m *mounts, log io.Writer) error {
+func serveVolumes(shim link.Conn, main *mainProcess, m *mounts) error {
 	debug.FreeOSMemory() // creating the container needed more memory than serving does
 	var ended atomic.Bool
 	defer ended.Store(true)
 	for _, d := range m.disks {
 		go func() { // returns at process exit at the latest
 			if <-d.Gone(); !ended.Load() {
-				fmt.Fprintln(log, "a volume's device has failed; killing the container")
-				_ = main.Signal(unix.SIGKILL)
+				main.kill(errors.New("a volume's device has failed"))
 			}
 		}()
 	}
@@ -239,9 +258,12 @@ func serveVolumes(shim link.Conn, main *os.Process, m *mounts, log io.Writer) er
 			return err
 		}
 		var a container.SetupResponse
-		if r.Sync {
+		switch {
+		case r.Check:
+			err = main.killCause()
+		case r.Sync:
 			err = m.sync()
-		} else {
+		default:
 			err = m.grow(r)
 		}
 		if err != nil {
