@@ -214,6 +214,7 @@ func exportMachine(ctx context.Context, sess *session.Session, c *client.Client,
 	var n, total uint64
 	for stream.Receive() {
 		m := stream.Msg()
+		sess.Warn(m.GetWarnings())
 		bar.Show(m.GetPhase(), m.GetDoneBytes(), m.GetTotalBytes())
 		if len(m.GetData()) == 0 {
 			continue

@@ -335,6 +335,15 @@ func dropVolumes(ctx context.Context, p *ops.Parts, volumes []*argonv1.Volume) e
 	})
 }
 
+// warnOfDirectBoot sends a warning if the machine boots a kernel that is not on its disks.
+func warnOfDirectBoot(m *argonv1.Machine, stream ops.Sender[argonv1.ExportMachineResponse]) error {
+	if m.GetSpec().GetDirectBoot() == nil {
+		return nil
+	}
+	const warning = "the export omits the machine's kernel, initrd and kernel command line, and may not boot"
+	return stream.Send(&argonv1.ExportMachineResponse{Phase: "converting", Warnings: []string{warning}})
+}
+
 // ExportMachine streams a stopped machine's disks as one file. If the machine is started during the
 // export, the machine takes over the disks and the export is aborted.
 func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineRequest, stream ops.Sender[argonv1.ExportMachineResponse]) error {
@@ -374,6 +383,9 @@ func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineR
 	about := image.Description{Name: name, MACs: macs, Model: m.GetSpec().GetModel(), Hints: image.Hints{
 		CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()), Firmware: cmp.Or(record.FormatEnum(m.GetSpec().GetFirmware()), "bios"),
 	}}
+	if err := warnOfDirectBoot(m, stream); err != nil {
+		return err
+	}
 	var packed *image.Packed
 	err = withAllAttached(ctx, s.Parts, volumes, nil, func(ctx context.Context, uris []string) (err error) {
 		var disks []image.Source
