@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // Primary identifies the server, and optionally the machine, that attaches a volume.
@@ -66,4 +67,26 @@ type View interface {
 	Volume(id string) *argonv1.Volume
 	// VolumeChanged returns a channel that is closed no later than the volume's next change.
 	VolumeChanged(id string) <-chan struct{}
+}
+
+// UpdateInEpoch is like Catalog.UpdateVolume, but returns ErrDeposed in any other epoch. It retries
+// other errors until ctx is done, so change may be applied more than once.
+func UpdateInEpoch(
+	ctx context.Context, c Catalog, id string, epoch uint64, change func(*argonv1.Volume) error,
+) (*argonv1.Volume, error) {
+	pauses := backoff.Exponential{Initial: 100 * time.Millisecond, Max: time.Second}
+	for failures := 1; ; failures++ {
+		v, err := c.UpdateVolume(ctx, id, func(v *argonv1.Volume) error {
+			if err := Deposed(v, epoch); err != nil {
+				return err
+			}
+			return change(v)
+		})
+		if err == nil || errors.Is(err, ErrDeposed) {
+			return v, err
+		}
+		if pauses.Wait(ctx, failures) != nil {
+			return nil, errors.Join(err, ctx.Err())
+		}
+	}
 }

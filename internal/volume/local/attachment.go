@@ -172,21 +172,11 @@ func (a *attachment) grow(size int64) error {
 // record updates the volume's record, retrying until ctx is done. It returns volume.ErrDeposed if
 // the volume has a newer attachment.
 func (a *attachment) record(ctx context.Context, change func(*argonv1.Volume)) error {
-	for failures := 1; ; failures++ {
-		_, err := a.store.opts.Catalog.UpdateVolume(ctx, a.id, func(v *argonv1.Volume) error {
-			if err := volume.Deposed(v, a.epoch); err != nil {
-				return err
-			}
-			change(v)
-			return nil
-		})
-		if err == nil || errors.Is(err, volume.ErrDeposed) {
-			return err
-		}
-		if retryPauses.Wait(ctx, failures) != nil {
-			return errors.Join(err, ctx.Err())
-		}
-	}
+	_, err := volume.UpdateInEpoch(ctx, a.store.opts.Catalog, a.id, a.epoch, func(v *argonv1.Volume) error {
+		change(v)
+		return nil
+	})
+	return err
 }
 
 // clearNote allows the event with this reason to be reported again.

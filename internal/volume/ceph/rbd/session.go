@@ -240,27 +240,19 @@ func (a *attachment) release() {
 // update changes the volume's record in this attachment's epoch. It retries until it succeeds or the
 // attachment has ended, so change may be applied more than once.
 func (a *attachment) update(change func(*argonv1.Volume, *argonv1.RbdImage)) error {
-	for failures := 1; ; failures++ {
-		v, err := a.store.Catalog.UpdateVolume(a.ctx, a.id, func(v *argonv1.Volume) error {
-			if err := volume.Deposed(v, a.epoch); err != nil {
-				return err
-			}
-			i := findImage(v, a.image.GetName())
-			if !record.RBDReady(i) {
-				return fmt.Errorf("RBD image %s is no longer in use: %w", a.image.GetName(), volume.ErrDeposed)
-			}
-			change(v, i)
-			return nil
-		})
-		if err == nil {
-			a.record = v
-			return nil
+	v, err := volume.UpdateInEpoch(a.ctx, a.store.Catalog, a.id, a.epoch, func(v *argonv1.Volume) error {
+		i := findImage(v, a.image.GetName())
+		if !record.RBDReady(i) {
+			return fmt.Errorf("RBD image %s is no longer in use: %w", a.image.GetName(), volume.ErrDeposed)
 		}
-		if errors.Is(err, volume.ErrDeposed) {
-			a.end(err)
-		}
-		if retryPauses.Wait(a.ctx, failures) != nil {
-			return err
-		}
+		change(v, i)
+		return nil
+	})
+	if err == nil {
+		a.record = v
 	}
+	if errors.Is(err, volume.ErrDeposed) {
+		a.end(err)
+	}
+	return err
 }
