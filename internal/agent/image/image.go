@@ -258,15 +258,20 @@ func (rc *Reconciler) recheckImage(ctx context.Context, id string) error {
 }
 
 func (rc *Reconciler) deleteImage(ctx context.Context, id string) error {
-	if err := rc.storage.Remove(ctx, id); err != nil {
-		return fmt.Errorf("delete image: %w", err)
+	err := rc.storage.Remove(ctx, id)
+	if err != nil {
+		err = fmt.Errorf("delete image: %w", err)
+		// A partly deleted image must be fetched again before its next use.
+		if here, checkErr := rc.storage.Has(ctx, id); here || checkErr != nil {
+			return errors.Join(err, checkErr)
+		}
 	}
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
 	delete(rc.images, id)
 	delete(rc.idle, id)
 	delete(rc.recorded, id)
-	return nil
+	return err
 }
 
 // Request records that this server needs a copy of an image. A later pass fetches it.

@@ -81,7 +81,8 @@ func (p *Pass) End() { p.rc.mu.Unlock() }
 // Has reports whether an image is completely stored on this server, and can be used now.
 func (p *Pass) Has(imageID string) bool {
 	job := p.plan.Running("image/" + imageID)
-	return p.rc.images[imageID] && (job == nil || job.Step != removeTree.String())
+	deleting := job != nil && (job.Step == removeTree.String() || job.Step == deleteImage.String())
+	return p.rc.images[imageID] && !deleting
 }
 
 // Fetchable reports whether another live server has a complete copy of an image.

@@ -1,0 +1,47 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// slowStorage blocks a deletion until the test sends its result.
+type slowStorage struct {
+	Storage
+	result chan error
+}
+
+func (s slowStorage) Remove(context.Context, string) error    { return <-s.result }
+func (slowStorage) Has(context.Context, string) (bool, error) { return false, nil }
+
+func TestImageIsUnusableOnceDeletionStarts(t *testing.T) {
+	for _, result := range []error{nil, errors.New("unpacked files remain")} {
+		env := reconcile.Env{Now: time.Now, Log: slog.New(slog.DiscardHandler)}
+		storage := slowStorage{result: make(chan error)}
+		rc, runner := New(env, storage), reconcile.NewRunner(env)
+		rc.images["i"] = true
+		inPass := func(do func(*Pass)) {
+			p := rc.BeginPass(runner.NewPlan())
+			defer p.End()
+			p.plan.Begin(catalog.NewState(), func(int64) bool { return true })
+			defer p.plan.End()
+			do(p)
+			p.plan.Execute(t.Context())
+		}
+		var during, after bool
+		inPass((*Pass).Plan)
+		inPass(func(p *Pass) { during = p.Has("i") })
+		storage.result <- result
+		runner.Wait()
+		inPass(func(p *Pass) { after = p.Has("i") })
+		if during || after {
+			t.Errorf("result %v: usable during the deletion = %v, afterwards = %v", result, during, after)
+		}
+	}
+}
