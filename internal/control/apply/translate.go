@@ -166,18 +166,30 @@ func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, er
 	for i := range d.Values().Len() {
 		name := string(d.Values().Get(i).Name())
 		word := enumWord(d.Values().Get(i))
-		isAny := name == argonv1.Hypervisor_HYPERVISOR_UNSPECIFIED.String()
-		if isAny {
-			word = "any" // as in the CLI
+		if alias := unspecifiedWord(name); alias != "" {
+			word = alias
 		}
-		if text == name || text == word {
+		if text == name || text == word || text == enumWord(d.Values().Get(i)) {
 			return name, nil
 		}
-		if isAny || d.Values().Get(i).Number() != 0 {
+		if word != "unspecified" {
 			words = append(words, word)
 		}
 	}
 	return nil, fmt.Errorf("%s: invalid value %q (want one of %s)", path, text, strings.Join(words, ", "))
+}
+
+// unspecifiedWord returns the CLI's word for the named zero value of an enum, or "" if the CLI has none.
+func unspecifiedWord(name string) string {
+	switch name {
+	case argonv1.Hypervisor_HYPERVISOR_UNSPECIFIED.String():
+		return "any"
+	case argonv1.FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED.String(),
+		argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED.String(),
+		argonv1.UpdateOrder_UPDATE_ORDER_UNSPECIFIED.String():
+		return "auto"
+	}
+	return ""
 }
 
 // enumWord returns the short form of an enum value, such as "allow".
