@@ -30,8 +30,7 @@ func (d *Document) normalizeRegistry() error {
 	return nil
 }
 
-// readRegistries includes the passwords, so that a plan can compare them. Plans and exports never
-// print them.
+// readRegistries adds the logins without their passwords.
 func (p *State) readRegistries(ctx context.Context, c Service) error {
 	st, err := c.Parts.CurrentState(ctx)
 	if err != nil {
@@ -42,15 +41,25 @@ func (p *State) readRegistries(ctx context.Context, c Service) error {
 		if r == nil {
 			continue
 		}
-		// An unreadable password counts as absent, so that a document can replace it.
-		login, _ := c.Images.Login(ctx, st, r.GetHost())
 		meta := proto.CloneOf(s.GetMeta())
 		meta.Name = r.GetHost()
 		p.add(KindRegistry, meta, &argonv1.SetRegistryRequest{
-			Name: r.GetHost(), Username: r.GetUsername(), Password: login.Password, CaPem: r.GetCaPem(), PlainHttp: r.GetPlainHttp(),
+			Name: r.GetHost(), Username: r.GetUsername(), CaPem: r.GetCaPem(), PlainHttp: r.GetPlainHttp(),
 		})
 	}
 	return nil
+}
+
+// readPasswords decrypts the passwords of the existing logins that the documents define, so that a plan can
+// compare them. Plans never print the passwords.
+func (p *State) readPasswords(ctx context.Context, c Service, desired []*Document) {
+	for _, d := range desired {
+		if have, ok := p.resources[d.Resource].(*argonv1.SetRegistryRequest); ok {
+			// An unreadable password counts as absent, so that a document can replace it.
+			login, _ := c.Images.Login(ctx, c.Parts.CachedState(ctx), d.Name)
+			have.Password = login.Password
+		}
+	}
 }
 
 // checkRegistry refuses to reuse a stored password with other settings. Otherwise a user who does not

@@ -140,6 +140,7 @@ func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile, scope 
 	if now, err = ReadState(ctx, c); err != nil {
 		return nil, nil, err
 	}
+	now.readPasswords(ctx, c, desired)
 	return desired, now, cmp.Or(now.readSecretValues(ctx, c, desired), now.readBackupAccess(ctx, c, desired))
 }
 
