@@ -210,6 +210,10 @@ func appLinks(g *argonv1.App) []string {
 	if v := g.GetSubvolume(); v != nil {
 		links = append(links, toStore(v.GetStore()))
 	}
+	if id := g.GetFailedUpdate().GetServerId(); id != "" {
+		links = append(links, toServer(id))
+	}
+	links = append(links, templateLinks(g.GetSpec().GetTemplate())...)
 	if g.GetSpec().GetEverywhere() {
 		links = append(links, everywhere)
 	}

@@ -66,6 +66,9 @@ func computeScope(st *State, serverID string, volumeIDs []string) serverScope {
 	for cp := range st.CheckpointsOn(serverID) {
 		c.checkpoint(cp)
 	}
+	for g := range st.AppsFailedOn(serverID) {
+		c.add(KindApp, g.GetMeta().GetId())
+	}
 	for j := range st.BackupJobsOn(serverID) {
 		c.add(KindBackupJob, j.GetMeta().GetId())
 	}

@@ -89,6 +89,39 @@ func TestCompose(t *testing.T) {
 	page("welcome swordfish " + id)
 }
 
+// TestFailedUpdateIsReported breaks a service whose rollback ends while the command waits for another.
+func TestFailedUpdateIsReported(t *testing.T) {
+	t.Parallel()
+	c := clusters.Get(t, harness.Namespaces)
+	s, dir := c.S(1), composeProject(t, c)
+	write := func(a, b string) {
+		service := func(script string) string {
+			return "{image: 'busybox:test', stop_grace_period: 1s, command: [/bin/sh, -c, '" + script + "']}"
+		}
+		text := "{name: shop, services: {a: " + service(a) + ", b: " + service(b) + "}}"
+		must(t, os.WriteFile(filepath.Join(dir, "compose.yaml"), []byte(text), 0o600))
+	}
+	expect := func(output, want string) {
+		t.Helper()
+		if !strings.Contains(output, want) {
+			t.Errorf("the output lacks %q:\n%s", want, output)
+		}
+	}
+	write("sleep 1d", "sleep 1d")
+	c.Argon(s, "apply", "-f", dir)
+	write("sleep 2d", "echo missing setting; sleep 1; exit 1")
+	expect(c.ArgonFails(s, "apply", "-f", dir), "shop-b: update failed")
+	c.Argon(s, "app", "scale", "shop-b", "1") // This waits for the removal of the failed instance.
+	expect(c.Argon(s, "app", "ls"), "revision 2 failed and was rolled back")
+	for _, server := range c.Servers() {
+		expect(c.Argon(server, "app", "logs", "shop-b"), "missing setting")
+	}
+
+	c.Argon(s, "app", "stop", "shop-b")
+	c.Argon(s, "app", "rollback", "shop-b", "--to", "2")
+	expect(c.ArgonFails(s, "app", "start", "shop-b"), "update failed")
+}
+
 // TestWebCompose loads and removes a Compose project in a browser.
 func TestWebCompose(t *testing.T) {
 	harness.NeedRoot(t)

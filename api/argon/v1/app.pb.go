@@ -225,7 +225,13 @@ type App struct {
 	// is not waiting. See AppSpec.depends_on.
 	WaitingFor string `protobuf:"bytes,21,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
 	// Set if the app was not created by a cluster admin. Its instances inherit Machine.restricted.
-	Restricted    bool `protobuf:"varint,30,opt,name=restricted,proto3" json:"restricted,omitempty"`
+	Restricted bool `protobuf:"varint,30,opt,name=restricted,proto3" json:"restricted,omitempty"`
+	// The latest update that was paused or rolled back. It is cleared when a paused update completes, and
+	// by a restart. A new revision clears it too, unless that revision directly replaces the failed one.
+	FailedUpdate *FailedUpdate `protobuf:"bytes,40,opt,name=failed_update,json=failedUpdate,proto3" json:"failed_update,omitempty"`
+	// The update to this revision has not yet completed with healthy instances. If the app was stopped or
+	// had no instances, the update continues when instances start.
+	Unverified    bool `protobuf:"varint,41,opt,name=unverified,proto3" json:"unverified,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -365,6 +371,108 @@ func (x *App) GetRestricted() bool {
 	return false
 }
 
+func (x *App) GetFailedUpdate() *FailedUpdate {
+	if x != nil {
+		return x.FailedUpdate
+	}
+	return nil
+}
+
+func (x *App) GetUnverified() bool {
+	if x != nil {
+		return x.Unverified
+	}
+	return false
+}
+
+// FailedUpdate describes an update in which a new instance did not become healthy.
+type FailedUpdate struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The revision that failed.
+	Revision uint32 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Reason   string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// The controller has restored an earlier revision.
+	RolledBack bool `protobuf:"varint,3,opt,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
+	// The instance that failed, and its server. The server keeps the log even if the instance is removed.
+	InstanceId    string `protobuf:"bytes,4,opt,name=instance_id,json=instanceId,proto3" json:"instance_id,omitempty"`
+	Instance      uint32 `protobuf:"varint,5,opt,name=instance,proto3" json:"instance,omitempty"`
+	ServerId      string `protobuf:"bytes,6,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailedUpdate) Reset() {
+	*x = FailedUpdate{}
+	mi := &file_argon_v1_app_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailedUpdate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailedUpdate) ProtoMessage() {}
+
+func (x *FailedUpdate) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_app_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailedUpdate.ProtoReflect.Descriptor instead.
+func (*FailedUpdate) Descriptor() ([]byte, []int) {
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *FailedUpdate) GetRevision() uint32 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *FailedUpdate) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *FailedUpdate) GetRolledBack() bool {
+	if x != nil {
+		return x.RolledBack
+	}
+	return false
+}
+
+func (x *FailedUpdate) GetInstanceId() string {
+	if x != nil {
+		return x.InstanceId
+	}
+	return ""
+}
+
+func (x *FailedUpdate) GetInstance() uint32 {
+	if x != nil {
+		return x.Instance
+	}
+	return 0
+}
+
+func (x *FailedUpdate) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
 // Subvolume is the CephFS subvolume that holds a share's files. The cluster's leader makes Ceph match it.
 type Subvolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -392,7 +500,7 @@ type Subvolume struct {
 
 func (x *Subvolume) Reset() {
 	*x = Subvolume{}
-	mi := &file_argon_v1_app_proto_msgTypes[1]
+	mi := &file_argon_v1_app_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -404,7 +512,7 @@ func (x *Subvolume) String() string {
 func (*Subvolume) ProtoMessage() {}
 
 func (x *Subvolume) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[1]
+	mi := &file_argon_v1_app_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -417,7 +525,7 @@ func (x *Subvolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subvolume.ProtoReflect.Descriptor instead.
 func (*Subvolume) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Subvolume) GetStore() string {
@@ -505,7 +613,7 @@ type SubvolumeSnapshot struct {
 
 func (x *SubvolumeSnapshot) Reset() {
 	*x = SubvolumeSnapshot{}
-	mi := &file_argon_v1_app_proto_msgTypes[2]
+	mi := &file_argon_v1_app_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -517,7 +625,7 @@ func (x *SubvolumeSnapshot) String() string {
 func (*SubvolumeSnapshot) ProtoMessage() {}
 
 func (x *SubvolumeSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[2]
+	mi := &file_argon_v1_app_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -530,7 +638,7 @@ func (x *SubvolumeSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubvolumeSnapshot.ProtoReflect.Descriptor instead.
 func (*SubvolumeSnapshot) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SubvolumeSnapshot) GetName() string {
@@ -604,7 +712,7 @@ type AppSpec struct {
 
 func (x *AppSpec) Reset() {
 	*x = AppSpec{}
-	mi := &file_argon_v1_app_proto_msgTypes[3]
+	mi := &file_argon_v1_app_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -616,7 +724,7 @@ func (x *AppSpec) String() string {
 func (*AppSpec) ProtoMessage() {}
 
 func (x *AppSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[3]
+	mi := &file_argon_v1_app_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -629,7 +737,7 @@ func (x *AppSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppSpec.ProtoReflect.Descriptor instead.
 func (*AppSpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AppSpec) GetInstances() uint32 {
@@ -752,7 +860,7 @@ type BackupHooks struct {
 
 func (x *BackupHooks) Reset() {
 	*x = BackupHooks{}
-	mi := &file_argon_v1_app_proto_msgTypes[4]
+	mi := &file_argon_v1_app_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -764,7 +872,7 @@ func (x *BackupHooks) String() string {
 func (*BackupHooks) ProtoMessage() {}
 
 func (x *BackupHooks) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[4]
+	mi := &file_argon_v1_app_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -777,7 +885,7 @@ func (x *BackupHooks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHooks.ProtoReflect.Descriptor instead.
 func (*BackupHooks) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BackupHooks) GetBefore() []string {
@@ -815,7 +923,7 @@ type AppDependency struct {
 
 func (x *AppDependency) Reset() {
 	*x = AppDependency{}
-	mi := &file_argon_v1_app_proto_msgTypes[5]
+	mi := &file_argon_v1_app_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -827,7 +935,7 @@ func (x *AppDependency) String() string {
 func (*AppDependency) ProtoMessage() {}
 
 func (x *AppDependency) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[5]
+	mi := &file_argon_v1_app_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -840,7 +948,7 @@ func (x *AppDependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppDependency.ProtoReflect.Descriptor instead.
 func (*AppDependency) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AppDependency) GetApp() string {
@@ -889,7 +997,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_argon_v1_app_proto_msgTypes[6]
+	mi := &file_argon_v1_app_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -901,7 +1009,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[6]
+	mi := &file_argon_v1_app_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -914,7 +1022,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Job) GetTasks() uint32 {
@@ -994,7 +1102,7 @@ type AppVolume struct {
 
 func (x *AppVolume) Reset() {
 	*x = AppVolume{}
-	mi := &file_argon_v1_app_proto_msgTypes[7]
+	mi := &file_argon_v1_app_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1006,7 +1114,7 @@ func (x *AppVolume) String() string {
 func (*AppVolume) ProtoMessage() {}
 
 func (x *AppVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[7]
+	mi := &file_argon_v1_app_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1019,7 +1127,7 @@ func (x *AppVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppVolume.ProtoReflect.Descriptor instead.
 func (*AppVolume) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AppVolume) GetName() string {
@@ -1099,14 +1207,16 @@ type AppRevision struct {
 	Spec     *AppSpec               `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	Since    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
 	// Why the revision was abandoned, if its instances did not become healthy.
-	Failure       string `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
+	Failure string `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
+	// See App.unverified.
+	Unverified    bool `protobuf:"varint,5,opt,name=unverified,proto3" json:"unverified,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AppRevision) Reset() {
 	*x = AppRevision{}
-	mi := &file_argon_v1_app_proto_msgTypes[8]
+	mi := &file_argon_v1_app_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1118,7 +1228,7 @@ func (x *AppRevision) String() string {
 func (*AppRevision) ProtoMessage() {}
 
 func (x *AppRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_proto_msgTypes[8]
+	mi := &file_argon_v1_app_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1131,7 +1241,7 @@ func (x *AppRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppRevision.ProtoReflect.Descriptor instead.
 func (*AppRevision) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_app_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AppRevision) GetRevision() uint32 {
@@ -1162,11 +1272,18 @@ func (x *AppRevision) GetFailure() string {
 	return ""
 }
 
+func (x *AppRevision) GetUnverified() bool {
+	if x != nil {
+		return x.Unverified
+	}
+	return false
+}
+
 var File_argon_v1_app_proto protoreflect.FileDescriptor
 
 const file_argon_v1_app_proto_rawDesc = "" +
 	"\n" +
-	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc0\x04\n" +
+	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9d\x05\n" +
 	"\x03App\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x120\n" +
@@ -1187,7 +1304,20 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"waitingFor\x12\x1e\n" +
 	"\n" +
 	"restricted\x18\x1e \x01(\bR\n" +
-	"restricted\"\xdb\x02\n" +
+	"restricted\x12;\n" +
+	"\rfailed_update\x18( \x01(\v2\x16.argon.v1.FailedUpdateR\ffailedUpdate\x12\x1e\n" +
+	"\n" +
+	"unverified\x18) \x01(\bR\n" +
+	"unverified\"\xbd\x01\n" +
+	"\fFailedUpdate\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\rR\brevision\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1f\n" +
+	"\vrolled_back\x18\x03 \x01(\bR\n" +
+	"rolledBack\x12\x1f\n" +
+	"\vinstance_id\x18\x04 \x01(\tR\n" +
+	"instanceId\x12\x1a\n" +
+	"\binstance\x18\x05 \x01(\rR\binstance\x12\x1b\n" +
+	"\tserver_id\x18\x06 \x01(\tR\bserverId\"\xdb\x02\n" +
 	"\tSubvolume\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x12\x1d\n" +
 	"\n" +
@@ -1258,12 +1388,15 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\astorage\x18\b \x01(\v2\x11.argon.v1.StorageR\astorage\x12\x17\n" +
 	"\ano_copy\x18\t \x01(\bR\x06noCopy\x12\x19\n" +
 	"\bsub_path\x18\n" +
-	" \x01(\tR\asubPath\"\x9c\x01\n" +
+	" \x01(\tR\asubPath\"\xbc\x01\n" +
 	"\vAppRevision\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\rR\brevision\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
-	"\afailure\x18\x04 \x01(\tR\afailure*f\n" +
+	"\afailure\x18\x04 \x01(\tR\afailure\x12\x1e\n" +
+	"\n" +
+	"unverified\x18\x05 \x01(\bR\n" +
+	"unverified*f\n" +
 	"\vUpdateOrder\x12\x1c\n" +
 	"\x18UPDATE_ORDER_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18UPDATE_ORDER_START_FIRST\x10\x01\x12\x1b\n" +
@@ -1291,57 +1424,59 @@ func file_argon_v1_app_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_argon_v1_app_proto_goTypes = []any{
 	(UpdateOrder)(0),              // 0: argon.v1.UpdateOrder
 	(DependencyCondition)(0),      // 1: argon.v1.DependencyCondition
 	(OnUpdateFailure)(0),          // 2: argon.v1.OnUpdateFailure
 	(*App)(nil),                   // 3: argon.v1.App
-	(*Subvolume)(nil),             // 4: argon.v1.Subvolume
-	(*SubvolumeSnapshot)(nil),     // 5: argon.v1.SubvolumeSnapshot
-	(*AppSpec)(nil),               // 6: argon.v1.AppSpec
-	(*BackupHooks)(nil),           // 7: argon.v1.BackupHooks
-	(*AppDependency)(nil),         // 8: argon.v1.AppDependency
-	(*Job)(nil),                   // 9: argon.v1.Job
-	(*AppVolume)(nil),             // 10: argon.v1.AppVolume
-	(*AppRevision)(nil),           // 11: argon.v1.AppRevision
-	nil,                           // 12: argon.v1.AppSpec.ServerLabelsEntry
-	(*Meta)(nil),                  // 13: argon.v1.Meta
-	(DesiredState)(0),             // 14: argon.v1.DesiredState
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
-	(*MachineSpec)(nil),           // 16: argon.v1.MachineSpec
-	(*durationpb.Duration)(nil),   // 17: google.protobuf.Duration
-	(*Storage)(nil),               // 18: argon.v1.Storage
+	(*FailedUpdate)(nil),          // 4: argon.v1.FailedUpdate
+	(*Subvolume)(nil),             // 5: argon.v1.Subvolume
+	(*SubvolumeSnapshot)(nil),     // 6: argon.v1.SubvolumeSnapshot
+	(*AppSpec)(nil),               // 7: argon.v1.AppSpec
+	(*BackupHooks)(nil),           // 8: argon.v1.BackupHooks
+	(*AppDependency)(nil),         // 9: argon.v1.AppDependency
+	(*Job)(nil),                   // 10: argon.v1.Job
+	(*AppVolume)(nil),             // 11: argon.v1.AppVolume
+	(*AppRevision)(nil),           // 12: argon.v1.AppRevision
+	nil,                           // 13: argon.v1.AppSpec.ServerLabelsEntry
+	(*Meta)(nil),                  // 14: argon.v1.Meta
+	(DesiredState)(0),             // 15: argon.v1.DesiredState
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(*MachineSpec)(nil),           // 17: argon.v1.MachineSpec
+	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
+	(*Storage)(nil),               // 19: argon.v1.Storage
 }
 var file_argon_v1_app_proto_depIdxs = []int32{
-	13, // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
-	6,  // 1: argon.v1.App.spec:type_name -> argon.v1.AppSpec
-	14, // 2: argon.v1.App.desired:type_name -> argon.v1.DesiredState
-	11, // 3: argon.v1.App.history:type_name -> argon.v1.AppRevision
-	15, // 4: argon.v1.App.run_started:type_name -> google.protobuf.Timestamp
-	15, // 5: argon.v1.App.run_ended:type_name -> google.protobuf.Timestamp
-	4,  // 6: argon.v1.App.subvolume:type_name -> argon.v1.Subvolume
-	5,  // 7: argon.v1.Subvolume.snapshots:type_name -> argon.v1.SubvolumeSnapshot
-	16, // 8: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
-	10, // 9: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
-	12, // 10: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
-	9,  // 11: argon.v1.AppSpec.job:type_name -> argon.v1.Job
-	17, // 12: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
-	2,  // 13: argon.v1.AppSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
-	0,  // 14: argon.v1.AppSpec.update_order:type_name -> argon.v1.UpdateOrder
-	8,  // 15: argon.v1.AppSpec.depends_on:type_name -> argon.v1.AppDependency
-	7,  // 16: argon.v1.AppSpec.backup_hooks:type_name -> argon.v1.BackupHooks
-	17, // 17: argon.v1.BackupHooks.timeout:type_name -> google.protobuf.Duration
-	1,  // 18: argon.v1.AppDependency.condition:type_name -> argon.v1.DependencyCondition
-	17, // 19: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
-	18, // 20: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
-	6,  // 21: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
-	15, // 22: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	14, // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
+	7,  // 1: argon.v1.App.spec:type_name -> argon.v1.AppSpec
+	15, // 2: argon.v1.App.desired:type_name -> argon.v1.DesiredState
+	12, // 3: argon.v1.App.history:type_name -> argon.v1.AppRevision
+	16, // 4: argon.v1.App.run_started:type_name -> google.protobuf.Timestamp
+	16, // 5: argon.v1.App.run_ended:type_name -> google.protobuf.Timestamp
+	5,  // 6: argon.v1.App.subvolume:type_name -> argon.v1.Subvolume
+	4,  // 7: argon.v1.App.failed_update:type_name -> argon.v1.FailedUpdate
+	6,  // 8: argon.v1.Subvolume.snapshots:type_name -> argon.v1.SubvolumeSnapshot
+	17, // 9: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
+	11, // 10: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
+	13, // 11: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
+	10, // 12: argon.v1.AppSpec.job:type_name -> argon.v1.Job
+	18, // 13: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
+	2,  // 14: argon.v1.AppSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
+	0,  // 15: argon.v1.AppSpec.update_order:type_name -> argon.v1.UpdateOrder
+	9,  // 16: argon.v1.AppSpec.depends_on:type_name -> argon.v1.AppDependency
+	8,  // 17: argon.v1.AppSpec.backup_hooks:type_name -> argon.v1.BackupHooks
+	18, // 18: argon.v1.BackupHooks.timeout:type_name -> google.protobuf.Duration
+	1,  // 19: argon.v1.AppDependency.condition:type_name -> argon.v1.DependencyCondition
+	18, // 20: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
+	19, // 21: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
+	7,  // 22: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
+	16, // 23: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_app_proto_init() }
@@ -1358,7 +1493,7 @@ func file_argon_v1_app_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_app_proto_rawDesc), len(file_argon_v1_app_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -40,10 +40,15 @@ func (rc *Reconciler) Guest(machineID string) (hypervisor.Guest, error) {
 	return nil, ErrNotHere
 }
 
-// forgetConsoles deletes the retained console logs of removed machines.
+// forgetConsoles deletes the retained console logs of removed machines. It keeps the log of an instance
+// that made an update fail.
 func (p *Pass) forgetConsoles() {
+	failed := map[string]bool{}
+	for g := range p.plan.State.AppsFailedOn(p.rc.ServerID) {
+		failed[g.GetFailedUpdate().GetInstanceId()] = true
+	}
 	for id := range p.rc.table.consoles {
-		if p.plan.State.Machines.Get(id) == nil && p.rc.table.machines[id] == nil {
+		if p.plan.State.Machines.Get(id) == nil && p.rc.table.machines[id] == nil && !failed[id] {
 			p.rc.dirs.Forget(id)
 			delete(p.rc.table.consoles, id)
 		}

@@ -168,10 +168,11 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 	cmd.Flags().Uint32Var(&req.To, "to", 0, "restore this `REVISION` of the app (default: the most recent earlier revision that did not fail)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
-		if _, err := client.Call(ctx, c.Apps.RollBackApp, req); err != nil {
+		res, err := client.Call(ctx, c.Apps.RollBackApp, req)
+		if err != nil {
 			return err
 		}
-		return awaitApp(ctx, sess, c, args[0], wait, *f)
+		return awaitRevision(ctx, sess, c, args[0], res.GetApp().GetApp().GetRevision(), wait, *f)
 	})
 	return cmd
 }
@@ -251,7 +252,7 @@ func awaitApp(ctx context.Context, sess *session.Session, c *client.Client, name
 }
 
 // awaitRevision is like awaitApp, but also returns an error if the app's update to the given
-// revision fails. A revision of 0 accepts any revision.
+// revision or a later one has already failed.
 func awaitRevision(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait, f output.Format) error {
 	v, err := Follow(ctx, sess, c, name, revision, wait)
 	if err != nil {
@@ -277,7 +278,7 @@ func Follow(ctx context.Context, sess *session.Session, c *client.Client, name s
 // appWait holds the state of a command that waits for an app.
 type appWait struct {
 	name string
-	// revision is the target revision, or 0 for any revision.
+	// revision is the first revision whose failure is an error. 0 stands for the first revision seen.
 	revision         uint32
 	flags            cliflag.Wait
 	started, changed time.Time
@@ -290,8 +291,9 @@ type appWait struct {
 // state.
 func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 	g, noun := v.GetApp(), record.AppNoun(v.GetApp())
+	w.revision = cmp.Or(w.revision, g.GetRevision())
 	for _, r := range g.GetHistory() {
-		if r.GetFailure() != "" && r.GetRevision() == w.revision {
+		if r.GetFailure() != "" && r.GetRevision() >= w.revision {
 			return false, fmt.Errorf("%s %s: update failed, rolling back: %s (see `argon app logs %s`)", noun, w.name, r.GetFailure(), w.name)
 		}
 	}

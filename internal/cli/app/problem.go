@@ -8,7 +8,7 @@ import (
 )
 
 // appProblem returns the problem that is reported for the app as a whole. If there is none, it
-// describes the app's first failed instance.
+// describes the app's first failed instance, or else an update that was rolled back.
 func appProblem(v *argonv1.AppView) string {
 	if problem := blocker(v.GetApp()); problem != "" {
 		return problem
@@ -18,6 +18,9 @@ func appProblem(v *argonv1.AppView) string {
 		if s := m.GetMachine().GetStatus(); s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil || s.GetUnhealthy() && s.GetReason() != "" {
 			return describeInstance(m.GetMachine())
 		}
+	}
+	if f := v.GetApp().GetFailedUpdate(); f.GetRolledBack() {
+		return fmt.Sprintf("update to revision %d failed and was rolled back: %s", f.GetRevision(), f.GetReason())
 	}
 	return ""
 }

@@ -34,11 +34,15 @@ func Execute(ctx context.Context, sess *session.Session, c *client.Client, files
 			first = append(first, s)
 		}
 	}
+	revisions, err := awaitedRevisions(ctx, c, plan)
+	if err != nil {
+		return err
+	}
 	if err := runSteps(ctx, sess, c, files, first); err != nil {
 		return err
 	}
 	if !wait.NoWait {
-		if err := awaitAll(ctx, sess, c, plan, wait); err != nil {
+		if err := awaitAll(ctx, sess, c, plan, revisions, wait); err != nil {
 			return err
 		}
 	}
@@ -109,17 +113,40 @@ func prune(ctx context.Context, sess *session.Session, c *client.Client, plan *a
 	return nil
 }
 
+// awaitedRevisions returns, by app name, the first revision whose failure makes the command fail. It must
+// run before the steps, because an update can be rolled back before the command waits for that app. A step
+// for a secret also starts updates.
+func awaitedRevisions(
+	ctx context.Context, c *client.Client, plan *argonv1.PlanApplyResponse,
+) (map[string]uint32, error) {
+	revisions := map[string]uint32{}
+	for _, d := range plan.GetResources() {
+		if d.GetKind() != "app" {
+			continue
+		}
+		res, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: d.GetName()})
+		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+			return nil, err
+		}
+		g := res.GetApp().GetApp()
+		revisions[d.GetName()] = g.GetRevision()
+		if g.GetUpdatePaused() || g.GetFailedUpdate().GetRevision() == g.GetRevision() {
+			revisions[d.GetName()]++ // The files may replace the revision that has already failed.
+		}
+	}
+	return revisions, nil
+}
+
 // awaitAll waits for all apps and machines whose desired state is running.
-func awaitAll(ctx context.Context, sess *session.Session, c *client.Client, plan *argonv1.PlanApplyResponse, wait cliflag.Wait) error {
+func awaitAll(
+	ctx context.Context, sess *session.Session, c *client.Client,
+	plan *argonv1.PlanApplyResponse, revisions map[string]uint32, wait cliflag.Wait,
+) error {
 	steps := plan.GetSteps()
 	for _, d := range plan.GetResources() {
 		switch d.GetKind() {
 		case "app":
-			now, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: d.GetName()})
-			if err != nil {
-				return err
-			}
-			v, err := app.Follow(ctx, sess, c, d.GetName(), now.GetApp().GetApp().GetRevision(), wait)
+			v, err := app.Follow(ctx, sess, c, d.GetName(), revisions[d.GetName()], wait)
 			if i := slices.IndexFunc(steps, func(s *argonv1.ApplyStep) bool { return title(s.GetResource()) == title(d) }); err == nil && i >= 0 {
 				err = app.AwaitVolumeGrowth(ctx, c, steps[i].GetPreviousVolumes(), v)
 			}

@@ -46,6 +46,9 @@ func (p *Planner) app(g *argonv1.App) {
 		p.updateAppStatus(g, nil, v.GetProblem())
 		return
 	}
+	if p.removeOtherKind(g, instances) {
+		return
+	}
 	for _, number := range slices.Sorted(maps.Keys(instances)) {
 		p.growVolumes(g, instances[number])
 	}
@@ -54,6 +57,18 @@ func (p *Planner) app(g *argonv1.App) {
 	} else if !p.waitsForDependencies(g, instances) && !p.yieldsVolumes(g, instances) {
 		p.service(g, instances)
 	}
+}
+
+// removeOtherKind removes the instances that remain after an update has turned a job into a service or a
+// service into a job. It reports whether there are any.
+func (p *Planner) removeOtherKind(g *argonv1.App, instances map[uint32]*argonv1.Machine) (found bool) {
+	for _, m := range instances {
+		if isTask := m.GetInstanceOf().GetRun() > 0; isTask != (g.GetSpec().GetJob() != nil) {
+			p.removeInstance(m)
+			found = true
+		}
+	}
+	return found
 }
 
 // service plans the next step for an app whose instances run continuously.
@@ -72,7 +87,7 @@ func (p *Planner) service(g *argonv1.App, instances map[uint32]*argonv1.Machine)
 			current = append(current, p.syncInstance(g, m))
 		}
 	}
-	if what := apps.UpdateWaitsFor(p.st, g); what != "" && g.GetUpdating() && g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+	if what := apps.UpdateWaitsFor(p.st, g); what != "" {
 		if apps.StartsFirst(g.GetSpec()) && slices.ContainsFunc(current, func(m *argonv1.Machine) bool { return !apps.Serving(m) }) {
 			delete(instances, apps.SurgeNumber(g.GetSpec())) // The surge instance is substituting for a regular one.
 		}
@@ -121,9 +136,6 @@ func (p *Planner) waitsForDependencies(g *argonv1.App, instances map[uint32]*arg
 // that is the case. The app then waits for the job as it does before any start.
 func (p *Planner) yieldsVolumes(g *argonv1.App, instances map[uint32]*argonv1.Machine) bool {
 	jobs := apps.VolumeSharingJobs(p.st, g)
-	if len(jobs) > 0 {
-		p.wait() // A change of the job does not cause this app to be planned.
-	}
 	if !slices.ContainsFunc(jobs, func(job *argonv1.App) bool {
 		return job.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && job.GetRun() > 0 && job.GetRunEnded() == nil
 	}) {
@@ -143,7 +155,7 @@ func (p *Planner) recordWait(g *argonv1.App, what string) {
 	p.wait()
 	if what != g.GetWaitingFor() {
 		next := proto.CloneOf(g)
-		next.WaitingFor, next.Problem = what, ""
+		next.WaitingFor, next.Problem, next.UpdatePaused = what, "", false
 		p.putApp(g, next, argonv1.Severity_SEVERITY_INFO, "app-waiting", "waiting for "+what)
 	}
 }
@@ -157,10 +169,15 @@ func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem strin
 	}
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, Project: g.GetMeta().GetProject()}, Kind: record.KindContainer,
-		InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId(), App: g.GetMeta().GetName(), Number: place.Number, ServerId: place.ServerID, Run: g.GetRun(), Attempts: min(g.GetRun(), 1)},
+		InstanceOf: &argonv1.InstanceOf{
+			AppId: g.GetMeta().GetId(), App: g.GetMeta().GetName(), Number: place.Number, ServerId: place.ServerID,
+		},
 		Run:        &argonv1.MachineRun{Desired: g.GetDesired()},
 		Assignment: &argonv1.Assignment{},
 		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.now)},
+	}
+	if g.GetSpec().GetJob() != nil {
+		m.InstanceOf.Run, m.InstanceOf.Attempts = g.GetRun(), 1
 	}
 	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		m.Status.State = argonv1.MachineState_MACHINE_STATE_STOPPED
@@ -290,9 +307,8 @@ func (p *Planner) update(g *argonv1.App, instances []*argonv1.Machine, surgePend
 	}
 	spare := p.disruptionBudget(g, instances)
 	for _, m := range stale {
-		// Replacing an unhealthy instance costs no availability. A share's access settings must take
-		// effect without delay.
-		if record.Healthy(m) && !record.IsShare(g) {
+		// Updating an unhealthy or unaffected instance costs no availability.
+		if record.Healthy(m) && !p.isUnaffected(g, m) {
 			if spare--; spare < 0 || surgePending || apps.AwaitsImage(m) {
 				continue
 			}
@@ -306,7 +322,7 @@ func (p *Planner) update(g *argonv1.App, instances []*argonv1.Machine, surgePend
 func (p *Planner) disruptionBudget(g *argonv1.App, instances []*argonv1.Machine) int {
 	n := apps.MaxUnavailable(g, len(instances))
 	for _, m := range instances {
-		if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !p.onLostServer(m) && !p.isSettled(m) {
+		if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !p.onLostServer(m) && !p.isSettled(g, m) {
 			n--
 		}
 	}
@@ -370,17 +386,17 @@ func (p *Planner) onLostServer(m *argonv1.Machine) bool {
 	return on != "" && p.appearsLost(on)
 }
 
-// isSettled reports whether an instance has been healthy for apps.MinHealthyTime.
-func (p *Planner) isSettled(m *argonv1.Machine) bool {
+// isSettled reports whether an instance has been healthy for apps.MinHealthyTime. The new instances of an
+// update are timed with the leader's clock. The leader does not observe all other instances, so a wrong
+// clock on their servers can skip or double the wait.
+func (p *Planner) isSettled(g *argonv1.App, m *argonv1.Machine) bool {
 	if !record.Healthy(m) {
 		return false
 	}
-	since := m.GetStatus().GetSince().AsTime().Add(apps.MinHealthyTime)
-	if p.now.Before(since) {
-		p.at(since)
-		return false
+	if g.GetUpdating() && m.GetInstanceOf().GetRevision() == g.GetRevision() {
+		return p.statusOlderThan(m, apps.MinHealthyTime)
 	}
-	return true
+	return p.due(m.GetStatus().GetSince(), apps.MinHealthyTime)
 }
 
 // updateAppStatus updates an app's status when its reported problem changes or its rolling update
@@ -388,10 +404,8 @@ func (p *Planner) isSettled(m *argonv1.Machine) bool {
 func (p *Planner) updateAppStatus(g *argonv1.App, instances []*argonv1.Machine, problem string) {
 	next := proto.CloneOf(g)
 	next.Problem, next.UpdatePaused, next.WaitingFor = problem, false, ""
-	if g.GetUpdating() && problem == "" {
-		next.Updating = slices.ContainsFunc(instances, func(m *argonv1.Machine) bool {
-			return !p.onLostServer(m) && (m.GetInstanceOf().GetRevision() != g.GetRevision() || g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !p.isSettled(m))
-		})
+	if g.GetUpdating() && problem == "" && p.updateComplete(g, instances) {
+		endUpdate(next, instances)
 	}
 	if proto.Equal(g, next) {
 		return

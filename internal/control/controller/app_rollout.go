@@ -44,7 +44,7 @@ func (p *Planner) surge(g *argonv1.App, regular []*argonv1.Machine, m *argonv1.M
 	case !required && (p.lacksCapacity(m) || slices.ContainsFunc(regular, p.lacksCapacity)):
 		return surgeState{}
 	case apps.Serving(m), needed && record.ToRun(m) && m.GetInstanceOf().GetRevision() == g.GetRevision():
-		return surgeState{instance: p.syncInstance(g, m), pending: needed && !p.isSettled(m)}
+		return surgeState{instance: p.syncInstance(g, m), pending: needed && !p.isSettled(g, m)}
 	}
 	return surgeState{pending: needed} // The instance is left over from an earlier update.
 }
@@ -102,11 +102,24 @@ func (p *Planner) needsRestart(g *argonv1.App, m *argonv1.Machine) bool {
 	if m.GetInstanceOf().GetRevision() == g.GetRevision() {
 		return false
 	}
+	next := p.specInPlace(g, m)
+	return next == nil || !apps.SameRuntime(m.GetSpec(), next) && !apps.CanReload(m.GetSpec(), next)
+}
+
+// isUnaffected reports whether an instance reaches the app's revision without a restart or a reload signal.
+func (p *Planner) isUnaffected(g *argonv1.App, m *argonv1.Machine) bool {
+	next := p.specInPlace(g, m)
+	return next != nil && apps.SameRuntime(m.GetSpec(), next)
+}
+
+// specInPlace returns the spec that an instance has at the app's revision. It returns nil if the instance
+// has to stop regardless of that spec.
+func (p *Planner) specInPlace(g *argonv1.App, m *argonv1.Machine) *argonv1.MachineSpec {
 	next := proto.CloneOf(m)
 	if p.misplaced(g, m) || m.GetInstanceOf().GetRevision() < g.GetRestart() || apps.ApplySpec(p.st, g, next) != nil {
-		return true
+		return nil
 	}
-	return !apps.SameRuntime(m.GetSpec(), next.GetSpec()) && !apps.CanReload(m.GetSpec(), next.GetSpec())
+	return next.GetSpec()
 }
 
 // nextImage returns the image that an instance's server should unpack before the instance is

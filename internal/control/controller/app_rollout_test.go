@@ -63,7 +63,7 @@ func TestInterruptedUpdateStaysAvailable(t *testing.T) {
 			g := webApp()
 			g.Spec.Instances, g.Spec.Template.Networks = 1, []*argonv1.NetworkInterface{{NetworkId: "n"}}
 			r := newAppCluster(t, g, "a")
-			r.Networks.Put("n", &argonv1.Network{Meta: meta("n")})
+			r.Networks.Put("n", overlay("n"))
 			r.Servers.Get("a").Capabilities = append(r.Servers.Get("a").Capabilities, record.CapNetworks)
 			r.bad = "bad"
 			r.settle()

@@ -14,6 +14,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/ops/appops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -29,10 +30,14 @@ func webApp() *argonv1.App {
 // updated returns a new revision of g with a different command.
 func updated(g *argonv1.App, command string) *argonv1.App {
 	g = proto.CloneOf(g)
-	g.History = append(g.History, &argonv1.AppRevision{Revision: g.GetRevision(), Spec: proto.CloneOf(g.GetSpec())})
+	appops.NewRevision(g, proto.CloneOf(g.GetSpec()), nil)
 	g.Spec.Template.Container.Command = []string{command}
-	g.Revision, g.Updating = g.GetRevision()+1, true
 	return g
+}
+
+func overlay(name string) *argonv1.Network {
+	kind := &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}}
+	return &argonv1.Network{Meta: meta(name), Spec: &argonv1.NetworkSpec{Kind: kind}}
 }
 
 // appCluster simulates a cluster with one app and agents that follow their assignments.
@@ -64,7 +69,11 @@ type appCluster struct {
 func newAppCluster(t *testing.T, g *argonv1.App, servers ...string) *appCluster {
 	f := newFixture(servers...)
 	f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{}}
-	f.Images.Put("i", &argonv1.Image{Meta: meta("i"), SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: servers[0], Ready: true}}})
+	f.Images.Put("i", &argonv1.Image{
+		Meta: meta("i"), SourceFormat: "app", SizeBytes: gib,
+		Copies: []*argonv1.ImageCopy{{ServerId: servers[0], Ready: true}},
+	})
+	f.Networks.Put("default", overlay("default"))
 	f.Apps.Put("g", g)
 	f.Relink()
 	return &appCluster{T: t, fixture: f, now: noon, seen: f.watched(noon)}

@@ -10,7 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/tenancy"
+	"github.com/argon-cluster/argon/internal/control/ops/appops"
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
@@ -18,110 +18,145 @@ import (
 // This file detects failed app updates and rolls them back or pauses them.
 
 // handleFailedUpdate rolls back or pauses an app's rolling update if an updated instance has
-// failed. It reports whether it did either. The "problem" argument describes any other problem that
-// the app has, and is appended to the reason for a pause.
+// failed. It reports whether the update must not proceed. The "problem" argument describes any other
+// problem that the app has, and is appended to the reason for a pause.
 func (p *Planner) handleFailedUpdate(g *argonv1.App, instances []*argonv1.Machine, problem string) bool {
-	good := apps.LastGood(g)
-	if good < 0 || !g.GetUpdating() || g.GetRestart() == g.GetRevision() || g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
+	if !g.GetUpdating() || g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return false
 	}
-	why := p.updateFailure(g, instances)
-	if why == "" {
+	failure := p.updateFailure(g, instances)
+	if g.GetUpdatePaused() { // An instance in a crash loop runs briefly, which must not resume the update.
+		return failure != nil || slices.ContainsFunc(instances, func(m *argonv1.Machine) bool {
+			return m.GetInstanceOf().GetRevision() == g.GetRevision() && !p.onLostServer(m) && !p.isSettled(g, m)
+		})
+	}
+	if failure == nil {
 		return false
 	}
-	if apps.RollsBack(g.GetSpec(), g.GetHistory()[good].GetSpec()) {
-		err := p.checkRollbackQuota(g, good)
+	if rollsBack(g) {
+		err := p.rollBack(g, failure)
 		if err == nil {
-			p.rollBack(g, good, why)
 			return true
 		}
-		p.wait()
-		why += "; cannot roll back: " + err.Error()
+		problem = join("cannot roll back: "+err.Error(), problem)
 	}
-	if problem != "" {
-		why += "; " + problem
-	}
-	p.pauseUpdate(g, why)
+	p.pauseUpdate(g, failure, problem)
 	return true
 }
 
-// updateFailure returns the reason why an app's update has failed, or "" if it has not.
-func (p *Planner) updateFailure(g *argonv1.App, instances []*argonv1.Machine) string {
-	deadline := apps.UpdateDeadline(g.GetSpec())
-	for _, m := range instances {
-		c, s := m.GetInstanceOf(), m.GetStatus()
-		if image := s.GetPreparedImage(); apps.AwaitsImage(m) && image.GetImageId() == c.GetNextImageId() {
-			return fmt.Sprintf("prepare the image for instance %d: %s", c.GetNumber(), image.GetError())
-		}
-		if c.GetRevision() != g.GetRevision() || !p.failed(m, deadline) {
-			continue
-		}
-		cause := s.GetReason()
-		if s.GetState() != argonv1.MachineState_MACHINE_STATE_FAILED {
-			cause = join(fmt.Sprintf("update deadline of %v exceeded", deadline), cause)
-		}
-		return fmt.Sprintf("instance %d did not become healthy: %s", c.GetNumber(), cause)
+// rollsBack reports whether the failure of an app's update starts an automatic rollback. A failed restart
+// or automatic rollback does not, because it has not introduced a new spec.
+func rollsBack(g *argonv1.App) bool {
+	target := apps.RollbackTarget(g)
+	if target < 0 || g.GetRestart() == g.GetRevision() || g.GetFailedUpdate().GetRolledBack() {
+		return false
 	}
-	return ""
+	return apps.RollsBack(g.GetSpec(), g.GetHistory()[target].GetSpec())
 }
 
-// failed reports whether an instance has exited, or has been unhealthy for longer than deadline.
+// updateFailure describes why an app's update has failed, or returns nil if it has not.
+func (p *Planner) updateFailure(g *argonv1.App, instances []*argonv1.Machine) *argonv1.FailedUpdate {
+	for _, m := range instances {
+		if reason := p.instanceFailure(g, m); reason != "" {
+			return &argonv1.FailedUpdate{
+				Revision: g.GetRevision(), Reason: reason, InstanceId: m.GetMeta().GetId(),
+				Instance: m.GetInstanceOf().GetNumber(), ServerId: m.GetAssignment().GetServerId(),
+			}
+		}
+	}
+	return nil
+}
+
+// instanceFailure returns the reason why the update of an instance has failed, or "" if it has not.
+func (p *Planner) instanceFailure(g *argonv1.App, m *argonv1.Machine) string {
+	c, s, deadline := m.GetInstanceOf(), m.GetStatus(), apps.UpdateDeadline(g.GetSpec())
+	if image := s.GetPreparedImage(); apps.AwaitsImage(m) && image.GetImageId() == c.GetNextImageId() {
+		return fmt.Sprintf("prepare the image for instance %d: %s", c.GetNumber(), image.GetError())
+	}
+	if c.GetRevision() != g.GetRevision() || !p.failed(m, deadline) {
+		return ""
+	}
+	cause := s.GetReason()
+	if s.GetState() != argonv1.MachineState_MACHINE_STATE_FAILED {
+		cause = join(fmt.Sprintf("update deadline of %v exceeded", deadline), cause)
+	}
+	return fmt.Sprintf("instance %d did not become healthy: %s", c.GetNumber(), cause)
+}
+
+// failed reports whether an instance has exited, or has been pending or unhealthy for longer than deadline.
 func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
-	if record.Healthy(m) || record.Leaving(m.GetAssignment()) || m.GetAssignment().GetServerId() == "" || m.GetStatus().GetEpoch() != m.GetAssignment().GetEpoch() {
-		return false // healthy, or the status describes an earlier assignment
-	}
-	if record.ShuttingDown(p.st.Cluster) || m.GetStatus().GetReason() == workload.ShutdownReason {
+	switch s, a := m.GetStatus(), m.GetAssignment(); {
+	case record.Healthy(m), p.onLostServer(m):
+		return false
+	case record.ShuttingDown(p.st.Cluster), s.GetReason() == workload.ShutdownReason:
 		return false // stopped on purpose
-	}
-	if m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
+	case s.GetState() == argonv1.MachineState_MACHINE_STATE_PENDING:
+	case record.Leaving(a), a.GetServerId() == "", s.GetEpoch() != a.GetEpoch():
+		return false // The status describes an earlier assignment.
+	case s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED:
 		return true
 	}
 	return p.statusOlderThan(m, deadline)
 }
 
-// checkRollbackQuota returns an error if a rollback would exceed the project's quota. That is possible
-// because a rollback combines the earlier template with the current number of instances.
-func (p *Planner) checkRollbackQuota(g *argonv1.App, good int) error {
-	quota := p.st.ProjectByKey(g.GetMeta().GetProject()).GetSpec().GetQuota()
-	if quota == nil {
-		return nil
-	}
-	next, after := proto.CloneOf(g), p.st.Clone()
-	next.Spec = apps.RolledBack(g.GetSpec(), g.GetHistory()[good].GetSpec())
-	after.Apps.Put(g.GetMeta().GetId(), next)
-	_, err := tenancy.CheckQuota(quota, tenancy.UsageOf(p.st.InProjectOf(g)), tenancy.UsageOf(after.InProjectOf(g)))
-	return err
-}
-
-// rollBack returns an app to an earlier revision. The "good" argument is the index of that revision
-// in the app's history.
-func (p *Planner) rollBack(g *argonv1.App, good int, why string) {
-	next := proto.CloneOf(g)
-	previous := next.GetHistory()[good]
-	next.History = append(slices.Delete(next.GetHistory(), good, good+1), &argonv1.AppRevision{
-		Revision: g.GetRevision(), Spec: g.GetSpec(), Since: timestamppb.New(p.now), Failure: why,
+// rollBack returns an app to an earlier revision. It returns an error if the resulting spec is invalid or
+// is no longer allowed.
+func (p *Planner) rollBack(g *argonv1.App, failure *argonv1.FailedUpdate) error {
+	next, target := proto.CloneOf(g), apps.RollbackTarget(g)
+	previous := next.GetHistory()[target]
+	next.History = append(slices.Delete(next.GetHistory(), target, target+1), &argonv1.AppRevision{
+		Revision: g.GetRevision(), Spec: g.GetSpec(), Since: timestamppb.New(p.now), Failure: failure.GetReason(),
 	})
-	next.Spec = apps.RolledBack(g.GetSpec(), previous.GetSpec())
+	next.Spec, next.Unverified = apps.RolledBack(g.GetSpec(), previous.GetSpec()), previous.GetUnverified()
 	next.Revision++
-	next.UpdatePaused = false
-	message := fmt.Sprintf("rolled back to revision %d: %s", previous.GetRevision(), why)
+	next.FailedUpdate = proto.CloneOf(failure)
+	next.FailedUpdate.RolledBack = true
+	records, err := appops.PlanAutomaticRollback(p.st, next)
+	if err != nil {
+		return err
+	}
+	message := fmt.Sprintf("rolled back to revision %d: %s", previous.GetRevision(), failure.GetReason())
 	p.act(Action{
-		Why: fmt.Sprintf("app %s %s", g.GetMeta().GetName(), message), Put: []proto.Message{next},
+		Why: fmt.Sprintf("app %s %s", g.GetMeta().GetName(), message), Put: records,
 		Events: []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_ERROR, "app-rolled-back", message)},
 	})
+	return nil
 }
 
 // pauseUpdate records in the app's status why its rolling update cannot proceed.
 // Planner.updateAppStatus clears that reason when the failed instance recovers.
-func (p *Planner) pauseUpdate(g *argonv1.App, why string) {
+func (p *Planner) pauseUpdate(g *argonv1.App, failure *argonv1.FailedUpdate, problem string) {
 	next := proto.CloneOf(g)
-	next.UpdatePaused, next.Problem = true, "update paused: "+why
-	if proto.Equal(g, next) {
+	next.UpdatePaused, next.WaitingFor, next.Problem = true, "", "update paused: "+join(failure.GetReason(), problem)
+	if !g.GetFailedUpdate().GetRolledBack() {
+		next.FailedUpdate = failure
+	}
+	p.putApp(g, next, argonv1.Severity_SEVERITY_ERROR, "app-update-paused", next.GetProblem())
+}
+
+// updateComplete reports whether an app's instances are at its revision. If the app is running, every
+// instance must also exist and have been healthy for apps.MinHealthyTime. A job's revision applies to
+// the tasks that start later.
+func (p *Planner) updateComplete(g *argonv1.App, instances []*argonv1.Machine) bool {
+	running := g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING
+	if running && g.GetSpec().GetJob() == nil && len(instances) < len(apps.Slots(p.st, g)) {
+		return false
+	}
+	return !slices.ContainsFunc(instances, func(m *argonv1.Machine) bool {
+		// This pass updates the unaffected instances, which need no further observation.
+		outdated := m.GetInstanceOf().GetRevision() != g.GetRevision() && !p.isUnaffected(g, m)
+		return !p.onLostServer(m) && (outdated || running && !p.isSettled(g, m))
+	})
+}
+
+// endUpdate records in g that its update is complete.
+func endUpdate(g *argonv1.App, instances []*argonv1.Machine) {
+	g.Updating = false
+	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || len(instances) == 0 {
 		return
 	}
-	a := Action{Why: fmt.Sprintf("app %s: %s", g.GetMeta().GetName(), next.GetProblem()), Put: []proto.Message{next}}
-	if !g.GetUpdatePaused() {
-		a.Events = []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_ERROR, "app-update-paused", next.GetProblem())}
+	g.Unverified = false
+	if g.GetFailedUpdate().GetRevision() == g.GetRevision() {
+		g.FailedUpdate = nil
 	}
-	p.act(a)
 }

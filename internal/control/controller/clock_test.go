@@ -6,8 +6,10 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // A job's time limit and an update's deadline do not depend on the clock of the instance's server.
@@ -52,5 +54,26 @@ func TestDeadlinesIgnoreClockOffset(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+func TestCronJobFollowsOnlyLastingClockStep(t *testing.T) {
+	r, p := newAppCluster(t, jobApp(&argonv1.Job{Tasks: 1, Schedule: "0 13 * * *"}), "a"), NewPlanner()
+	stepped := noon.Add(time.Hour)
+	p.queue.cron.advance(stepped, time.Hour)
+	for _, since := range []time.Duration{0, clockStepHold} {
+		events := reasons(p.Plan(r.State, catalog.Changes{}, stepped.Add(since), r.seen))
+		if slices.Contains(events, "app-started") != (since > 0) {
+			t.Errorf("%v after the step: events %v", since, events)
+		}
+	}
+}
+
+func TestCronJobRecoversFromWrongClock(t *testing.T) {
+	g := jobApp(&argonv1.Job{Tasks: 1, Schedule: "* * * * *"})
+	g.RunStarted = timestamppb.New(noon.AddDate(1, 0, 0))
+	r := newAppCluster(t, g, "a")
+	if r.advance(70 * time.Second); r.Apps.Get("g").GetRun() != 1 {
+		t.Errorf("want one run, got %v", r.Apps.Get("g"))
 	}
 }

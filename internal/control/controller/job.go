@@ -34,7 +34,7 @@ func (p *Planner) job(g *argonv1.App, instances map[uint32]*argonv1.Machine) {
 	job := g.GetSpec().GetJob()
 	active, ended, failed := uint32(0), uint32(0), uint32(0)
 	problem := ""
-	for number := uint32(1); number <= job.GetTasks(); number++ {
+	for number := uint32(1); number <= apps.Count(g.GetSpec()); number++ {
 		m := instances[number]
 		delete(instances, number)
 		switch was := apps.TaskState(g, m); {
@@ -77,7 +77,7 @@ func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Ma
 		return false
 	}
 	job, runs := g.GetSpec().GetJob(), g.GetRun() > 0 && g.GetRunEnded() == nil
-	next := proto.CloneOf(g)
+	next, now := proto.CloneOf(g), p.now.Add(-p.queue.cron.offset)
 	if job.GetSchedule() == "" {
 		if g.GetRun() > 0 && !p.needsRerun(g) {
 			return false
@@ -88,17 +88,21 @@ func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Ma
 		case err != nil:
 			p.updateAppStatus(g, nil, err.Error())
 			return true
-		case p.now.Before(due):
-			p.at(due)
+		case g.GetRunStarted().AsTime().Sub(now) > apps.MaxClockShift:
+			next.RunStarted = timestamppb.New(now) // A wrong clock must not suspend the schedule.
+			p.act(Action{Why: "app " + g.GetMeta().GetName() + ": reset the schedule", Put: []proto.Message{next}})
+			return true
+		case now.Before(due):
+			p.at(due.Add(p.queue.cron.offset))
 			return false
-		case runs && !job.GetReplace(), p.now.Sub(due) > maxStartDelay:
+		case runs && !job.GetReplace(), now.Sub(due) > maxStartDelay:
 			// Skip this scheduled run of the cron job. Its next run is computed from the current
 			// time.
 			why := "the previous run is still active"
 			if !runs {
 				why = "the start deadline was missed"
 			}
-			next.RunStarted = timestamppb.New(p.now)
+			next.RunStarted = timestamppb.New(now)
 			p.putApp(g, next, argonv1.Severity_SEVERITY_WARNING, "app-run-skipped", fmt.Sprintf("skipped the run scheduled for %s: %s", due.Format("2006-01-02 15:04 MST"), why))
 			return true
 		}
@@ -110,18 +114,14 @@ func (p *Planner) maybeStartRun(g *argonv1.App, instances map[uint32]*argonv1.Ma
 		return true
 	}
 	next.Run++
-	next.RunStarted, next.RunEnded = timestamppb.New(p.now), nil
+	next.RunStarted, next.RunEnded = timestamppb.New(now), nil
 	p.putApp(g, next, argonv1.Severity_SEVERITY_INFO, "app-started", fmt.Sprintf("run %d started", next.GetRun()))
 	return true
 }
 
 // needsRerun reports whether another app awaits a job that has changed since its last run.
 func (p *Planner) needsRerun(g *argonv1.App) bool {
-	if !apps.RunIsOutdated(p.st, g) {
-		return false
-	}
-	p.wait() // A dependent may be created later.
-	return apps.IsAwaited(p.st, g)
+	return apps.RunIsOutdated(p.st, g) && len(apps.Awaiting(p.st, g)) > 0
 }
 
 func values(m map[uint32]*argonv1.Machine) []*argonv1.Machine {

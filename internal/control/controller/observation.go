@@ -147,7 +147,10 @@ func (o Observation) lastOutage(serverID string) time.Time {
 	return later(o.grace.outageEnd, o.leases[serverID].at)
 }
 
-func statusVersion(m *argonv1.Machine) int64 { return m.GetStatus().GetSince().AsTime().UnixNano() }
+// statusVersion changes with an instance's state, and also when the instance gets a new revision.
+func statusVersion(m *argonv1.Machine) int64 {
+	return m.GetStatus().GetSince().AsTime().UnixNano() + int64(m.GetInstanceOf().GetRevision())
+}
 
 // observeInterval is how often a server that is not the leader updates its Observation of which
 // servers are lost.

@@ -399,6 +399,10 @@ func refOf(r proto.Message) catalog.Ref {
 		return catalog.Ref{Kind: catalog.KindCheckpoint, ID: id}
 	case *argonv1.App:
 		return catalog.Ref{Kind: catalog.KindApp, ID: id}
+	case *argonv1.Server:
+		return catalog.Ref{Kind: catalog.KindServer, ID: id}
+	case *argonv1.Secret:
+		return catalog.Ref{Kind: catalog.KindSecret, ID: id}
 	}
 	panic(fmt.Sprintf("unexpected record type %T", r))
 }

@@ -28,6 +28,7 @@ type workQueue struct {
 
 	waiting map[catalog.Ref]struct{}
 	times   *btree.BTreeG[replanTimer]
+	cron    cronClock
 }
 
 // replanTimer pairs a record with the time at which the controller must plan that record again.
@@ -62,7 +63,8 @@ func (q *workQueue) next(st *catalog.State, changes catalog.Changes, now time.Ti
 	_, settings := changes.Refs[catalog.Ref{Kind: catalog.KindCluster}]
 	// Detect a jump of the wall clock, which changes which records are due.
 	set := now.Round(0).Sub(q.lastTime.Round(0)) - now.Sub(q.lastTime)
-	if t.reset = q.last == nil || changes.All || settings || set.Abs() > time.Second; t.reset {
+	stepped := q.cron.advance(now, set)
+	if t.reset = q.last == nil || changes.All || settings || stepped; t.reset {
 		waiting := slices.Collect(maps.Keys(q.waiting))
 		clear(q.waiting)
 		q.times.Clear()

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // todo is the set of records to plan again.
@@ -72,10 +73,21 @@ func (t todo) changed(st *catalog.State, r catalog.Ref) {
 	case catalog.KindImage:
 		t.add(catalog.KindImage, r.ID)
 	case catalog.KindApp:
-		t.add(catalog.KindApp, r.ID)
+		t.app(st, r.ID)
 		t.automaticImages(st, catalog.RevisionImages(st.Apps.Get(r.ID))...)
 	case catalog.KindUsage:
 		t.add(catalog.KindUsage, r.ID)
+	}
+}
+
+// app adds an app, the jobs that it awaits, and the apps that await it.
+func (t todo) app(st *catalog.State, id string) {
+	t.add(catalog.KindApp, id)
+	for job := range apps.AwaitedJobs(st, st.Apps.Get(id)) {
+		t.add(catalog.KindApp, job.GetMeta().GetId())
+	}
+	for _, g := range apps.Awaiting(st, st.Apps.Get(id)) {
+		t.add(catalog.KindApp, g.GetMeta().GetId())
 	}
 }
 

@@ -79,6 +79,33 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 	return quotaError(project, err)
 }
 
+// AdmitAutomatic checks a transaction in which the controller changes the spec of app g. No cluster admin
+// has approved the change, so the app may keep its current privileges but gains only what a project
+// member could request.
+func AdmitAutomatic(st *catalog.State, txn *catalog.Txn, g *argonv1.App) error {
+	old, is := st.Apps.Get(g.GetMeta().GetId()), Resource{catalog.KindApp, g.GetMeta().GetName()}
+	if tenancy.Reserved(st, old) == "" {
+		return admit(st, txn, false)
+	}
+	had, has := tenancy.SpecOf(old).GetContainer(), tenancy.SpecOf(g).GetContainer()
+	if has.GetBus() && !had.GetBus() || !containsAll(had.GetDevices(), has.GetDevices()) {
+		return Errorf(ReasonNotAllowed, "%s: only a cluster admin may manage %s", is, tenancy.Reserved(st, g))
+	}
+	if err := checkGrants(st, st.ProjectByKey(st.Project()), is, catalog.Write{Old: old, New: g}); err != nil {
+		return err
+	}
+	return admit(st, txn, true)
+}
+
+func containsAll[M proto.Message](list, wanted []M) bool {
+	for _, w := range wanted {
+		if !slices.ContainsFunc(list, func(m M) bool { return proto.Equal(m, w) }) {
+			return false
+		}
+	}
+	return true
+}
+
 func quotaError(project *argonv1.Project, err error) error {
 	if err == nil {
 		return nil
@@ -181,6 +208,11 @@ func checkHostAccess(st *catalog.State, project *argonv1.Project, w catalog.Writ
 	if what := cmp.Or(tenancy.Reserved(st, w.Old), tenancy.Reserved(st, w.New)); what != "" {
 		return Errorf(ReasonNotAllowed, "%s: only a cluster admin may manage %s", is, what)
 	}
+	return checkGrants(st, project, is, w)
+}
+
+// checkGrants rejects a write that adds the use of a host feature for which the project has no grant.
+func checkGrants(st *catalog.State, project *argonv1.Project, is Resource, w catalog.Write) error {
 	had := tenancy.NeedsOf(st, w.Old)
 	for _, need := range tenancy.NeedsOf(st, w.New) {
 		if !slices.Contains(had, need) && !record.HasHostAccess(project, need.Feature) {

@@ -68,3 +68,7 @@ func IsConnected(st *catalog.State, v *argonv1.Volume) bool {
 	a := v.GetAttachment()
 	return a.GetConnected() && placement.Alive(st, a.GetServerId())
 }
+
+// GuardAppSpecs makes a transaction conflict with every concurrent change to an app's spec. All such
+// changes write the oldest server's record, as do the transactions that publish a machine's ports.
+func GuardAppSpecs(st *catalog.State, txn *catalog.Txn) { txn.Touch(OldestServer(st)) }

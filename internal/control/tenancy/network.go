@@ -43,12 +43,8 @@ func Network(st *catalog.State, key string) *argonv1.Network {
 
 // UsesNetwork reports whether the selected project has a workload or a floating IP in a network.
 func UsesNetwork(st *catalog.State, networkID string) bool {
-	for g := range st.Apps.InProject() {
-		if slices.ContainsFunc(g.GetSpec().GetTemplate().GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == networkID }) {
-			return true
-		}
-	}
-	return ownsAny(st, st.MachinesIn(networkID)) || ownsAny(st, st.FloatingIPsIn(networkID))
+	return ownsAny(st, st.AppsIn(networkID)) || ownsAny(st, st.MachinesIn(networkID)) ||
+		ownsAny(st, st.FloatingIPsIn(networkID))
 }
 
 func ownsAny[R record.Named](st *catalog.State, records iter.Seq[R]) bool {

@@ -108,7 +108,7 @@ func (u *Usage) addApp(st *catalog.State, g *argonv1.App) {
 	}
 	u.addStorage(template.GetContainer().GetWritableLayerBytes(), concurrent)
 	for _, want := range g.GetSpec().GetVolumes() {
-		for n := range uint32(total) {
+		for n := range uint32(min(total, apps.MaxInstances)) {
 			v := catalog.NamedIn(&st.Volumes, st.Project(), apps.VolumeName(want, n+1))
 			if has := max(v.GetSizeBytes(), v.GetDesiredSizeBytes()); v == nil {
 				u.addStorage(cmp.Or(want.GetSizeBytes(), apps.NewVolumeBytes), 1)

@@ -13,7 +13,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
-	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/placement"
@@ -70,13 +69,8 @@ func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppReque
 	if err := checkJobCanRun(st, g); err != nil {
 		return err
 	}
-	// Write the oldest server's record too. Every transaction that publishes ports writes that
-	// record, so two such transactions conflict if they run concurrently. See planMachine.
-	txn.Create(g).Put(proto.CloneOf(ops.OldestServer(st)))
-	holdGroupOwner(st, g, txn)
-	guardImage(st, g, txn)
-	machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
-	machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
+	txn.Create(g)
+	guardReferences(st, g, txn)
 	return nil
 }
 
@@ -142,6 +136,10 @@ func applySpec(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec, now *ti
 		return ops.Errorf(ops.ReasonUnsuitable, "%s cannot become a singleton, because an instance on a disconnected server would keep running: remove the app and create it again",
 			ops.Resource{Kind: "app", Name: g.GetMeta().GetName()})
 	}
+	if g.GetSpec().GetJob() == nil {
+		g.Run, g.RunStarted, g.RunEnded = 0, nil, nil
+	}
+	resumeUpdate(g)
 	if !apps.SameInstances(old, g.GetSpec()) || !apps.SamePlacement(old, g.GetSpec()) {
 		NewRevision(g, old, now)
 	} else if g.GetUpdatePaused() && !proto.Equal(old, spec) {
@@ -150,22 +148,30 @@ func applySpec(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec, now *ti
 	return nil
 }
 
+// resumeUpdate lets the controller verify a revision that was created while the app ran no instance.
+func resumeUpdate(g *argonv1.App) { g.Updating = g.GetUpdating() || g.GetUnverified() }
+
 // NewRevision starts an update of an app's instances from the old spec to its current one.
 func NewRevision(g *argonv1.App, old *argonv1.AppSpec, now *timestamppb.Timestamp) {
-	replaced := &argonv1.AppRevision{Revision: g.GetRevision(), Spec: old, Since: now}
+	replaced := &argonv1.AppRevision{Revision: g.GetRevision(), Spec: old, Since: now, Unverified: g.GetUnverified()}
+	if failed := g.GetFailedUpdate(); failed.GetRevision() == g.GetRevision() {
+		replaced.Failure = failed.GetReason()
+	} else {
+		g.FailedUpdate = nil
+	}
 	if g.GetUpdatePaused() {
 		replaced.Failure, g.Problem = cmp.Or(g.GetProblem(), "update paused"), ""
 	}
 	g.History = append(g.History, replaced)
 	for len(g.History) > KeptRevisions {
 		oldest := 0
-		if apps.LastGood(g) == 0 { // keep the last good revision, which a rollback needs
+		if apps.RollbackTarget(g) == 0 { // keep the last good revision, which a rollback needs
 			oldest = 1
 		}
 		g.History = slices.Delete(g.History, oldest, oldest+1)
 	}
 	g.Revision++
-	g.Updating, g.UpdatePaused = true, false
+	g.Updating, g.UpdatePaused, g.Unverified = true, false, g.GetSpec().GetJob() == nil
 }
 
 // StartApp starts an app. It returns once the request is recorded.
@@ -176,6 +182,7 @@ func (s Apps) StartApp(ctx context.Context, req *argonv1.StartAppRequest) (*argo
 			g.RunStarted, g.RunEnded = timestamppb.New(s.Parts.Now()), nil
 		}
 		g.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
+		resumeUpdate(g)
 		return nil
 	})
 	if err != nil {
@@ -205,7 +212,7 @@ func (s Apps) RestartApp(ctx context.Context, req *argonv1.RestartAppRequest) (*
 				Suggest(ops.Remedy(ops.ActionStart, "app", req.GetName()))
 		}
 		g.Revision++
-		g.Restart, g.Updating, g.UpdatePaused = g.GetRevision(), true, false
+		g.Restart, g.Updating, g.UpdatePaused, g.FailedUpdate = g.GetRevision(), true, false, nil
 		return nil
 	})
 	if err != nil {
@@ -232,14 +239,7 @@ func (s Apps) change(ctx context.Context, req ops.RecordRequest, change func(*ca
 		}
 		s.Parts.SetChangedBy(ctx, st, g.GetMeta())
 		txn.Put(g)
-		holdGroupOwner(st, g, txn)
-		guardImage(st, g, txn)
-		machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
-		machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
-		// Serialize the changes that could together claim a port twice or close a dependency cycle.
-		if len(g.GetSpec().GetTemplate().GetPorts())+len(g.GetSpec().GetDependsOn()) > 0 {
-			txn.Put(proto.CloneOf(ops.OldestServer(st)))
-		}
+		guardReferences(st, g, txn)
 		return nil
 	})
 }

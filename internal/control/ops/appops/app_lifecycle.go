@@ -77,17 +77,28 @@ func checkDependencies(st *catalog.State, g *argonv1.App) error {
 		if err := ops.CheckName("dependency", d.GetApp()); err != nil {
 			return err
 		}
-		switch other, exists := ops.ByName(&st.Apps, d.GetApp()); {
+		switch {
 		case listsApp(list[:i], d.GetApp()):
 			return ops.Invalidf("%s: dependency %s is listed twice", is, d.GetApp())
 		case !ops.IsKnownEnum(d.GetCondition()):
 			return ops.Invalidf("%s: invalid condition %d for dependency %s (want started, healthy or completed)", is, d.GetCondition(), d.GetApp())
-		case exists && other.GetSpec().GetJob() == nil && d.GetCondition() == argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED:
-			return ops.Invalidf("%s: dependency %s is not a job and never completes: use the condition started or healthy", is, d.GetApp())
 		}
 	}
 	if cycle := apps.DependencyCycle(st, g); cycle != nil {
 		return ops.Invalidf("%s: dependency cycle: %s", is, strings.Join(cycle, " -> "))
+	}
+	return nil
+}
+
+// checkAwaitedJobs rejects an app that waits for a service to complete.
+func checkAwaitedJobs(st *catalog.State, g *argonv1.App) error {
+	for _, d := range g.GetSpec().GetDependsOn() {
+		completes := d.GetCondition() == argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED
+		if other, exists := ops.ByName(&st.Apps, d.GetApp()); exists && completes && other.GetSpec().GetJob() == nil {
+			return ops.Invalidf(
+				"%s: dependency %s is not a job and never completes: use the condition started or healthy",
+				resourceOf(g), d.GetApp())
+		}
 	}
 	return nil
 }
@@ -99,19 +110,12 @@ func listsApp(list []*argonv1.AppDependency, name string) bool {
 // checkVolumeUser returns an error if an app cannot get a volume from its current user, which may
 // be nil. Any number of jobs and one other app can take turns in using a volume.
 func checkVolumeUser(st *catalog.State, g *argonv1.App, volume string, user *argonv1.Machine) error {
-	is, id, job := resourceOf(g), g.GetMeta().GetId(), g.GetSpec().GetJob()
-	switch owner := st.Apps.Get(user.GetInstanceOf().GetAppId()); {
-	case user == nil || user.GetInstanceOf().GetAppId() == id:
-	case !apps.MayShareVolumes(g, owner):
-		return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another volume", is, volume, volumeops.DescribeOwner(user))
-	case job == nil:
-		for _, other := range apps.Mounting(st, volume) {
-			if other.GetMeta().GetId() != id && !apps.MayShareVolumes(g, other) {
-				return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another volume", is, volume, resourceOf(other))
-			}
-		}
+	ownerID := user.GetInstanceOf().GetAppId()
+	if user == nil || ownerID == g.GetMeta().GetId() || apps.MayShareVolumes(g, st.Apps.Get(ownerID)) {
+		return nil
 	}
-	return nil
+	return ops.Errorf(ops.ReasonInUse, "%s: volume %s belongs to %s: choose another volume",
+		resourceOf(g), volume, volumeops.DescribeOwner(user))
 }
 
 // checkJobCanRun rejects a new job that should run at once, but whose volume a running service holds. An

@@ -24,7 +24,7 @@ import (
 // ReadAppLog streams the output of an app's instances in chronological order. Each log is stored on
 // the server where the instance runs or last ran.
 func (s Apps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest, stream ops.Sender[argonv1.ReadAppLogResponse]) error {
-	copies, err := lookupInstances(ctx, s.Parts, req.GetName(), req.GetInstance())
+	copies, err := s.logSources(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -66,6 +66,36 @@ func (s Apps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest, st
 		return err
 	}
 	return all.sendSorted(stream.Send)
+}
+
+// logSources returns the instances whose logs a request selects. They include the instance that made an
+// update fail, even if a rollback has moved or removed that instance.
+func (s Apps) logSources(ctx context.Context, req *argonv1.ReadAppLogRequest) ([]*argonv1.Machine, error) {
+	st, err := s.Parts.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	instances, err := findInstances(st, req.GetName(), req.GetInstance())
+	failed := catalog.Named(&st.Apps, req.GetName()).GetFailedUpdate()
+	number, serverID := failed.GetInstance(), failed.GetServerId()
+	// Servers request logs from each other by instance number, so a current instance takes precedence.
+	current := func(m *argonv1.Machine) bool {
+		return m.GetInstanceOf().GetNumber() == number && logServerID(m) == serverID
+	}
+	if serverID == "" || cmp.Or(req.GetInstance(), number) != number || slices.ContainsFunc(instances, current) {
+		return instances, err
+	}
+	former := &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: failed.GetInstanceId()}, InstanceOf: &argonv1.InstanceOf{Number: number},
+		Assignment: &argonv1.Assignment{LastServerId: serverID},
+	}
+	switch {
+	case !ops.IsForwarded(ctx):
+		return append(instances, former), nil
+	case serverID == s.Parts.ServerID:
+		return []*argonv1.Machine{former}, nil
+	}
+	return instances, err
 }
 
 // lookupInstances returns an app's instances, or only the one with the given number if it is not

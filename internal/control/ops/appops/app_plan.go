@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -28,14 +29,31 @@ import (
 // This file validates app specs and fills in defaults.
 
 const (
-	maxInstances               = 10_000
+	maxInstances               = apps.MaxInstances
 	defaultInstanceMemory      = 256 * ops.MiB
 	minInstanceMemory          = 4 * ops.MiB
 	defaultInstanceStopTimeout = 10 * time.Second
 )
 
-// planApp fills in the defaults of an app's spec and validates it.
+// Validate returns an error if an app's spec is invalid or refers to a missing object. Every stored app
+// passes, because Validate omits the conditions that hold only when a spec is written, such as free
+// capacity. It performs no I/O and modifies neither argument.
+func Validate(st *catalog.State, g *argonv1.App) error {
+	return resolveSpec(st.InProjectOf(g), proto.CloneOf(g))
+}
+
+// planApp fills in the defaults of an app's spec, validates it, and checks that an instance could start.
 func planApp(st *catalog.State, g *argonv1.App) error {
+	return runSteps(st, g, planSpec, checkAppFits)
+}
+
+// planSpec is like planApp, but does not require free capacity.
+func planSpec(st *catalog.State, g *argonv1.App) error {
+	return runSteps(st, g, resolveSpec, checkAwaitedJobs, checkVolumesAvailable, checkRemovedInstances)
+}
+
+// resolveSpec fills in the defaults of an app's spec and validates it.
+func resolveSpec(st *catalog.State, g *argonv1.App) error {
 	if g.Spec == nil {
 		g.Spec = &argonv1.AppSpec{}
 	}
@@ -45,7 +63,14 @@ func planApp(st *catalog.State, g *argonv1.App) error {
 	if g.Spec.Template.Container == nil {
 		g.Spec.Template.Container = &argonv1.Container{}
 	}
-	for _, step := range []func(*catalog.State, *argonv1.App) error{machineops.RejectMachineSettings, checkUpdatePolicy, checkDependencies, appBus, checkUpdateOrder, checkBackupHooks, checkJoinConsent, checkGroupMembers, resolveAppImage, checkInstanceSettings, resolveAppNetworks, checkAppVolumes, CheckAppContainer, resolveAppSecrets, checkAppShares, checkAppFits} {
+	return runSteps(st, g,
+		machineops.RejectMachineSettings, checkUpdatePolicy, checkDependencies, appBus, checkUpdateOrder,
+		checkBackupHooks, checkJoinConsent, checkGroupMembers, resolveAppImage, checkInstanceSettings,
+		resolveAppNetworks, checkAppVolumes, CheckAppContainer, resolveAppSecrets, checkAppShares)
+}
+
+func runSteps(st *catalog.State, g *argonv1.App, steps ...func(*catalog.State, *argonv1.App) error) error {
+	for _, step := range steps {
 		if err := step(st, g); err != nil {
 			return asAppError(g, err)
 		}
@@ -185,15 +210,26 @@ func resolveAppNetworks(st *catalog.State, g *argonv1.App) error {
 	return cmp.Or(checkHostGateway(st, g), networkops.CheckTemplateNICs(st, g))
 }
 
-func checkAppVolumes(st *catalog.State, g *argonv1.App) error {
+func checkAppVolumes(_ *catalog.State, g *argonv1.App) error {
 	s, is := g.GetSpec(), ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
 	if err := machineops.CheckMounts(is, s.GetVolumes()); err != nil {
 		return err
 	}
 	for _, v := range s.GetVolumes() {
-		own := strings.Contains(v.GetName(), "{instance}")
-		if !own && (s.GetEverywhere() || s.GetInstances() > 1 || s.GetJob().GetTasks() > 1) {
+		if !apps.PerInstance(v) && (s.GetEverywhere() || s.GetInstances() > 1 || s.GetJob().GetTasks() > 1) {
 			return ops.Invalidf("%s: a volume cannot be shared between instances: name it %s-{instance} to give each instance its own", is, v.GetName())
+		}
+	}
+	return nil
+}
+
+// checkVolumesAvailable returns an error if the first instance could not create or mount a volume. The
+// controller reports the conflicts of other instances.
+func checkVolumesAvailable(st *catalog.State, g *argonv1.App) error {
+	is := ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
+	for _, v := range g.GetSpec().GetVolumes() {
+		if err := checkNotReserved(st, g, apps.VolumeName(v, 1)); err != nil {
+			return err
 		}
 		if old, ok := ops.ByName(&st.Volumes, apps.VolumeName(v, 1)); ok {
 			user := volumeops.MachineUsing(st, old)

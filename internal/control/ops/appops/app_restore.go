@@ -8,8 +8,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 )
 
 // PlanRestore validates an app or a share from a backup, and adds it to a transaction. old is the
@@ -31,10 +29,6 @@ func PlanRestore(st *catalog.State, txn *catalog.Txn, old, g *argonv1.App, now t
 		}
 		txn.Put(g)
 	}
-	txn.Touch(proto.CloneOf(ops.OldestServer(st)))
-	holdGroupOwner(st, g, txn)
-	guardImage(st, g, txn)
-	machineops.GuardSecrets(st, g.GetSpec().GetTemplate(), txn)
-	machineops.GuardShares(st, g.GetSpec().GetTemplate(), txn)
+	guardReferences(st, g, txn)
 	return nil
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -145,6 +146,12 @@ func checkChallengePort(st *catalog.State, port uint32) error {
 	for m := range st.MachinesAt(port) {
 		if slices.ContainsFunc(m.GetSpec().GetPorts(), func(p *argonv1.PublishedPort) bool { return p.GetClusterPort() == port && !p.GetUdp() }) {
 			return ops.Errorf(ops.ReasonInUse, "ACME challenge port %d is published by %s", port, volumeops.DescribeOwner(m))
+		}
+	}
+	for g := range st.Apps.Values() { // An app keeps its ports while it has no instance.
+		if workload.Publishes(g.GetSpec().GetTemplate(), &argonv1.PublishedPort{ClusterPort: port}) {
+			return ops.Errorf(ops.ReasonInUse, "ACME challenge port %d is published by app %s",
+				port, g.GetMeta().GetName())
 		}
 	}
 	return nil

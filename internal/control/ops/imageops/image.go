@@ -270,6 +270,7 @@ func (s Images) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest
 		if user := bootImageUser(st, i); user != "" {
 			return ops.Errorf(ops.ReasonInUse, "%s is in use by %s for direct kernel boot", ops.Resource{Kind: "image", Name: name}, user)
 		}
+		ops.GuardAppSpecs(st, txn)
 		based := lineage.OnImage(st, i.GetMeta().GetId())
 		if res.WaitsFor = ops.NamesOf(based); len(based) == 0 {
 			txn.Delete(proto.CloneOf(i))

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/bus"
@@ -15,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/workload"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/network"
 	"github.com/argon-cluster/argon/internal/network/layout"
@@ -95,6 +97,25 @@ func isServerAddress(st *catalog.State, a netip.Addr) bool {
 		}
 	}
 	return a == consoleip.Of(st.Cluster)
+}
+
+// checkNameFree returns an error if a machine, an app or an app's next instance has a name. They share one
+// namespace in networks.
+func checkNameFree(st *catalog.State, name string) error {
+	if g, ok := ops.ByName(&st.Apps, name); ok {
+		return ops.AlreadyExists(record.AppNoun(g), name)
+	}
+	if _, ok := ops.ByName(&st.Machines, name); ok {
+		return ops.AlreadyExists("machine", name)
+	}
+	g, ok := ops.ByName(&st.Apps, name[:max(0, strings.LastIndex(name, "-"))])
+	for n := uint32(1); ok && n <= max(1, apps.Count(g.GetSpec())); n++ {
+		if apps.Name(g, n) == name {
+			return ops.Errorf(ops.ReasonInUse, "%s: the name belongs to an instance of app %s: choose another name",
+				ops.Resource{Kind: "machine", Name: name}, g.GetMeta().GetName())
+		}
+	}
+	return nil
 }
 
 // CheckPortsFree returns an error if another machine or Argon itself uses one of the ports. The

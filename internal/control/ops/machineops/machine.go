@@ -73,11 +73,8 @@ func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineReq
 // uses only existing volumes. The owns flag has the same meaning as in createMachine.
 func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.CreateMachineRequest, owns bool) (m *argonv1.Machine, disk *argonv1.Volume, err error) {
 	name := req.GetName()
-	if g, ok := ops.ByName(&st.Apps, name); ok { // machines and apps share one namespace on networks
-		return nil, nil, ops.AlreadyExists(record.AppNoun(g), name)
-	}
-	if _, ok := ops.ByName(&st.Machines, name); ok {
-		return nil, nil, ops.AlreadyExists("machine", name)
+	if err := checkNameFree(st, name); err != nil {
+		return nil, nil, err
 	}
 	if err := CheckPortsFree(st, name, req.GetSpec().GetPorts()); err != nil {
 		return nil, nil, err

@@ -78,8 +78,8 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 		if err := ops.CheckName("machine", to); err != nil {
 			return nil, err
 		}
-		if _, ok := ops.ByName(&st.Machines, to); ok {
-			return nil, ops.AlreadyExists("machine", to)
+		if err := checkNameFree(st, to); err != nil {
+			return nil, err
 		}
 		m.Meta.Name = to
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"iter"
 	"net/netip"
 	"slices"
 	"strings"
@@ -78,8 +79,30 @@ func CheckMACsFree(st *catalog.State, machine string, list []*argonv1.NetworkInt
 				return errMACInUse(st, machine, user, n)
 			}
 		}
+		if err := checkMACNotReserved(st, machine, n); err != nil {
+			return err
+		}
 	}
 	return nil
+}
+
+// checkMACNotReserved rejects a MAC address that the template of another app requests.
+func checkMACNotReserved(st *catalog.State, workload string, nic *argonv1.NetworkInterface) error {
+	if owner := otherApp(st, workload, st.AppsWithMAC(nic.GetMac())); owner != "" {
+		return ops.Errorf(ops.ReasonInUse, "%s: %s has MAC address %s: choose another address",
+			ops.Resource{Kind: "machine", Name: workload}, owner, nic.GetMac())
+	}
+	return nil
+}
+
+// otherApp describes the first of the apps that is not the named workload, or returns "" if there is none.
+func otherApp(st *catalog.State, workload string, list iter.Seq[*argonv1.App]) string {
+	for g := range list {
+		if !st.Owns(g) || g.GetMeta().GetName() != workload {
+			return ops.Describe(st, record.AppNoun(g), g)
+		}
+	}
+	return ""
 }
 
 // ClearDuplicateMACs clears each MAC address in list that an existing machine already uses, and
@@ -136,7 +159,7 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked 
 				return ops.Describe(st, "machine", other)
 			}
 		}
-		return ""
+		return otherApp(st, is.Name, st.AppsWithAddress(n.GetMeta().GetId(), a.String()))
 	}
 	if n.GetSpec().GetBridged() != nil && len(record.Subnets(n)) == 0 && len(asked) > 0 {
 		return nil, ops.Invalidf("%s: network %s does not assign addresses: the machine must use the external DHCP server or a static configuration", is, of)
@@ -223,6 +246,9 @@ func CheckTemplateNICs(st *catalog.State, g *argonv1.App) error {
 			if user.GetMeta().GetId() != instance.GetMeta().GetId() {
 				return errMACInUse(st, g.GetMeta().GetName(), user, nic)
 			}
+		}
+		if err := checkMACNotReserved(st, is.Name, nic); err != nil {
+			return err
 		}
 		if len(nic.GetAddresses()) == 0 {
 			continue

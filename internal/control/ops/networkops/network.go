@@ -356,6 +356,7 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 				Suggest(ops.Remedy(ops.ActionRemove, "rule", rules[0]))
 		}
 		txn.Delete(n)
+		ops.GuardAppSpecs(st, txn)
 		return nil
 	})
 	if err != nil {
@@ -364,18 +365,28 @@ func (s Networks) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkR
 	return &argonv1.RemoveNetworkResponse{}, nil
 }
 
-// checkNoMembers returns an error if a machine or an app instance is attached to a network.
+// checkNoMembers returns an error if a machine, an app or an app instance is attached to a network.
 func checkNoMembers(st *catalog.State, n *argonv1.Network) error {
 	is := ops.Resource{Kind: "network", Name: n.GetMeta().GetName()}
 	var machines, apps, shares []string
+	addApp := func(name string, s *argonv1.MachineSpec) {
+		list := &apps
+		if record.IsFileServer(s) {
+			list = &shares
+		}
+		if !slices.Contains(*list, name) {
+			*list = append(*list, name)
+		}
+	}
+	for _, g := range ops.SortByName(st.AppsIn(n.GetMeta().GetId())) {
+		addApp(g.GetMeta().GetName(), g.GetSpec().GetTemplate())
+	}
 	for _, member := range members(st, n) {
 		m := catalog.Named(&st.Machines, member.GetMachine())
 		if app := m.GetInstanceOf().GetApp(); app == "" {
 			machines = append(machines, m.GetMeta().GetName())
-		} else if record.IsFileServer(m.GetSpec()) {
-			shares = append(shares, app)
-		} else if !slices.Contains(apps, app) {
-			apps = append(apps, app)
+		} else {
+			addApp(app, m.GetSpec())
 		}
 	}
 	const attached = "%s: %s still attached and must be detached or removed first"

@@ -173,6 +173,7 @@ func (s Stores) RemoveStore(ctx context.Context, req *argonv1.RemoveStoreRequest
 			return err
 		}
 		next := proto.CloneOf(old)
+		ops.GuardAppSpecs(st, txn)
 		id, next.Removing = next.GetMeta().GetId(), true
 		if d := next.GetDeployment(); d != nil {
 			cephrecord.DropCephServers(d, func(serverID string) bool { return !st.Leases.Has(serverID) })
@@ -218,6 +219,20 @@ func checkRemovable(st *catalog.State, s *argonv1.Store, force bool) error {
 		return ops.Errorf(ops.ReasonInUse, "%s holds %s: move or remove its volumes first", subject(name), describe.Names("volume", volumes))
 	case len(down) > 0:
 		return ops.Errorf(ops.ReasonServerDown, "%s cannot be erased from servers that are down (%s): start them, or skip them with --force", subject(name), strings.Join(down, ", "))
+	}
+	return checkNotRequested(st, name)
+}
+
+// checkNotRequested returns an error if an app may still have to create a volume in a store.
+func checkNotRequested(st *catalog.State, store string) error {
+	for g := range st.Apps.Values() {
+		for _, v := range g.GetSpec().GetVolumes() {
+			exists := catalog.NamedIn(&st.Volumes, g.GetMeta().GetProject(), v.GetName()) != nil
+			if v.GetStorage().GetStore() == store && !exists && !record.IsShare(g) {
+				return ops.Errorf(ops.ReasonInUse, "%s is used by app %s for volume %s: update or remove the app first",
+					subject(store), record.QualifiedName(g), v.GetName())
+			}
+		}
 	}
 	return nil
 }

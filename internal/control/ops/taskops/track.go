@@ -155,7 +155,9 @@ func trackRollout(st *catalog.State, t *argonv1.Task) {
 		}
 	}
 	setProgress(t, cmp.Or(app.GetProblem(), "replacing instances"), 0, 0)
-	if !app.GetUpdating() {
+	if app.GetUpdatePaused() {
+		end(t, failed, app.GetProblem())
+	} else if !app.GetUpdating() {
 		end(t, succeeded, "rolled out revision "+t.GetAttempt())
 	}
 }

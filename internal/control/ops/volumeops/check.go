@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
@@ -71,7 +72,19 @@ func CheckFree(st *catalog.State, v *argonv1.Volume, what string) error {
 		return ops.Errorf(ops.ReasonInUse, "%s: %s is a disk of machine %s", what, ops.Resource{Kind: "volume", Name: name}, other).
 			Suggest(ops.RemedyWith(ops.ActionDetachVolume, "machine", other, name), ops.Remedy(ops.ActionRemoveKeepingVolumes, "machine", other))
 	}
-	return CheckNotInternal(st, v, what)
+	return cmp.Or(CheckNotInternal(st, v, what), checkNotReserved(st, v, what))
+}
+
+// checkNotReserved returns an error if an app would mount the volume in its next instance.
+func checkNotReserved(st *catalog.State, v *argonv1.Volume, what string) error {
+	is := ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()}
+	users := apps.Mounting(st.InProjectOf(v), is.Name)
+	if len(users) == 0 {
+		return nil
+	}
+	return ops.Errorf(ops.ReasonInUse,
+		"%s: %s is used by %s %s: remove the %[3]s first, or update it without the volume",
+		what, is, record.AppNoun(users[0]), users[0].GetMeta().GetName())
 }
 
 // CheckNotInternal returns an error if the volume is an internal one that stores a checkpoint's

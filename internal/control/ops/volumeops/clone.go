@@ -8,7 +8,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // CloneVolume creates a volume from a snapshot of another volume, and takes that snapshot first if
@@ -78,8 +77,8 @@ func rename(st *catalog.State, v *argonv1.Volume, to string) error {
 	if record.IsContainer(MachineUsing(st, v)) {
 		return CheckFree(st, v, what)
 	}
-	if users := apps.Mounting(st, name); len(users) > 0 {
-		return ops.Errorf(ops.ReasonInUse, "%s: app %s mounts the volume by name: remove the app first, or update it without the volume", what, users[0].GetMeta().GetName())
+	if err := checkNotReserved(st, v, what); err != nil {
+		return err
 	}
 	v.Meta.Name = to
 	return nil

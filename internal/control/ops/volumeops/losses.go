@@ -6,6 +6,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // VolumeLosses lists the snapshots and checkpoints that would be lost if the volume were removed.
@@ -45,6 +46,18 @@ func checkpointLosses(checkpoints []*argonv1.Checkpoint) (losses []string) {
 			losses = append(losses, "the saved memory of the suspended machine")
 		default:
 			losses = append(losses, "checkpoint "+c.GetMeta().GetName())
+		}
+	}
+	return losses
+}
+
+// instanceLosses lists the apps that would mount a volume again after a scale-up or the return of a server.
+func instanceLosses(st *catalog.State, volume string) (losses []string) {
+	for g := range st.Apps.InProject() {
+		for _, mount := range g.GetSpec().GetVolumes() {
+			if apps.MatchesVolume(mount, volume) {
+				losses = append(losses, "the data of a former instance of app "+g.GetMeta().GetName())
+			}
 		}
 	}
 	return losses

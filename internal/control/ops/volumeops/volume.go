@@ -390,7 +390,8 @@ func (s Volumes) RemoveVolume(ctx context.Context, req *argonv1.RemoveVolumeRequ
 		if err := PlanRemove(s.Parts, st, txn, v); err != nil {
 			return err
 		}
-		return ops.CheckLosses(ops.Resource{Kind: "volume", Name: name}, req, VolumeLosses(st, v))
+		losses := append(VolumeLosses(st, v), instanceLosses(st, name)...)
+		return ops.CheckLosses(ops.Resource{Kind: "volume", Name: name}, req, losses)
 	})
 	if err != nil {
 		return nil, err

@@ -34,6 +34,15 @@ type Slot struct {
 	ServerID string
 }
 
+// MaxInstances limits the instances of a service and the tasks of a job.
+const MaxInstances = 10_000
+
+// Count returns the number of instances or tasks that a spec requests, which is 0 for an app that runs on
+// every server. The result is at most MaxInstances, even if the spec is invalid.
+func Count(s *argonv1.AppSpec) uint32 {
+	return min(max(s.GetInstances(), s.GetJob().GetTasks()), MaxInstances)
+}
+
 // Slots returns one Slot for each instance that the app should have, sorted by instance number.
 //
 // If the app runs on every server, existing instances keep their numbers, and a server without an
@@ -41,7 +50,7 @@ type Slot struct {
 // another server. The other server can then reuse those volumes when it comes back.
 func Slots(st *catalog.State, g *argonv1.App) []Slot {
 	if !g.GetSpec().GetEverywhere() {
-		list := make([]Slot, max(g.GetSpec().GetInstances(), g.GetSpec().GetJob().GetTasks()))
+		list := make([]Slot, Count(g.GetSpec()))
 		for i := range list {
 			list[i].Number = uint32(i + 1)
 		}
@@ -77,11 +86,11 @@ func Slots(st *catalog.State, g *argonv1.App) []Slot {
 }
 
 // hasVolumeElsewhere reports whether the instance with this number needs a volume that is local to
-// another server.
+// another server. Only per-instance volumes count: any other volume would rule out every number.
 func hasVolumeElsewhere(st *catalog.State, g *argonv1.App, number uint32, serverID string) bool {
 	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
 		home := driver.Home(catalog.NamedIn(&st.Volumes, g.GetMeta().GetProject(), VolumeName(v, number)))
-		return home != "" && home != serverID
+		return PerInstance(v) && home != "" && home != serverID
 	})
 }
 
@@ -143,6 +152,11 @@ func NewVolume(st *catalog.State, want *argonv1.AppVolume, number uint32) *argon
 // InstancePlaceholder stands for the instance number in an app's spec.
 const InstancePlaceholder = "{instance}"
 
+// PerInstance reports whether a mount gives each instance its own volume.
+func PerInstance(v *argonv1.AppVolume) bool {
+	return strings.Contains(v.GetName(), InstancePlaceholder)
+}
+
 // expandInstance replaces {instance} in text with the instance number.
 func expandInstance(text string, number uint32) string {
 	return strings.ReplaceAll(text, InstancePlaceholder, strconv.FormatUint(uint64(number), 10))
@@ -153,6 +167,7 @@ func expandInstance(text string, number uint32) string {
 // single line that names the unavailable resource.
 func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 	had, number := m.GetSpec().GetNetworks(), m.GetInstanceOf().GetNumber()
+	mounted := m.GetSpec().GetVolumeIds()
 	m.Spec = proto.CloneOf(g.GetSpec().GetTemplate())
 	for _, list := range [][]string{m.Spec.Container.GetCommand(), m.Spec.Container.GetArguments(), m.Spec.Container.GetEnvironment()} {
 		for i := range list {
@@ -187,6 +202,11 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 		volume := catalog.NamedIn(&st.Volumes, g.GetMeta().GetProject(), name)
 		if volume == nil {
 			return fmt.Errorf("volume %s does not exist", name)
+		}
+		if !slices.Contains(mounted, volume.GetMeta().GetId()) {
+			if err := checkAvailable(st, g, v, volume); err != nil {
+				return err
+			}
 		}
 		for user := range st.MachinesOf(volume.GetMeta().GetId()) {
 			if user.GetMeta().GetId() == m.GetMeta().GetId() {

@@ -12,8 +12,8 @@ import (
 
 const completed = argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED
 
-// awaitedJobs yields the existing jobs that an app awaits, each with its dependency.
-func awaitedJobs(st *catalog.State, g *argonv1.App) iter.Seq2[*argonv1.App, *argonv1.AppDependency] {
+// AwaitedJobs yields the existing jobs that an app awaits, each with its dependency.
+func AwaitedJobs(st *catalog.State, g *argonv1.App) iter.Seq2[*argonv1.App, *argonv1.AppDependency] {
 	return func(yield func(*argonv1.App, *argonv1.AppDependency) bool) {
 		for _, d := range g.GetSpec().GetDependsOn() {
 			job := catalog.NamedIn(&st.Apps, g.GetMeta().GetProject(), d.GetApp())
@@ -24,16 +24,19 @@ func awaitedJobs(st *catalog.State, g *argonv1.App) iter.Seq2[*argonv1.App, *arg
 	}
 }
 
-// IsAwaited reports whether any app awaits the completion of a job.
-func IsAwaited(st *catalog.State, job *argonv1.App) bool {
+// Awaiting returns the apps that await the completion of a job.
+func Awaiting(st *catalog.State, job *argonv1.App) (list []*argonv1.App) {
+	if job.GetSpec().GetJob() == nil {
+		return nil
+	}
 	for g := range st.InProjectOf(job).Apps.InProject() {
-		for awaited := range awaitedJobs(st, g) {
+		for awaited := range AwaitedJobs(st, g) {
 			if awaited.GetMeta().GetId() == job.GetMeta().GetId() {
-				return true
+				list = append(list, g)
 			}
 		}
 	}
-	return false
+	return list
 }
 
 // RunIsOutdated reports whether a job without a schedule has ended a run of an earlier revision.
@@ -46,8 +49,11 @@ func RunIsOutdated(st *catalog.State, job *argonv1.App) bool {
 
 // UpdateWaitsFor is like [WaitingFor], but considers only the dependencies that delay an update.
 func UpdateWaitsFor(st *catalog.State, g *argonv1.App) string {
+	if !g.GetUpdating() || g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		return ""
+	}
 	spec := &argonv1.AppSpec{}
-	for _, d := range awaitedJobs(st, g) {
+	for _, d := range AwaitedJobs(st, g) {
 		spec.DependsOn = append(spec.DependsOn, d)
 	}
 	return WaitingFor(st, &argonv1.App{Meta: g.GetMeta(), Spec: spec})
@@ -55,7 +61,7 @@ func UpdateWaitsFor(st *catalog.State, g *argonv1.App) string {
 
 // VolumeSharingJobs returns the jobs that an app awaits and that mount one of its volumes.
 func VolumeSharingJobs(st *catalog.State, g *argonv1.App) (jobs []*argonv1.App) {
-	for job := range awaitedJobs(st, g) {
+	for job := range AwaitedJobs(st, g) {
 		if MayShareVolumes(job, g) && slices.ContainsFunc(job.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
 			return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(own *argonv1.AppVolume) bool { return own.GetName() == v.GetName() })
 		}) {

@@ -23,7 +23,7 @@ func AccountOn(st *catalog.State, instanceID, serverID string) string {
 func GroupMembers(st *catalog.State, owner string) (names []string) {
 	joins := func(s *argonv1.MachineSpec) bool { return s.GetContainer().GetMessagingGroup() == owner }
 	for g := range st.Apps.InProject() {
-		member := joins(g.GetSpec().GetTemplate()) || joins(rollbackTarget(g).GetTemplate())
+		member := joins(g.GetSpec().GetTemplate()) || joins(rollbackSpec(g).GetTemplate())
 		for m := range st.InstancesOf(g.GetMeta().GetId()) {
 			member = member || joins(m.GetSpec())
 		}
@@ -35,10 +35,10 @@ func GroupMembers(st *catalog.State, owner string) (names []string) {
 	return names
 }
 
-// rollbackTarget returns the spec that is restored if the update in progress fails, or nil if there
+// rollbackSpec returns the spec that is restored if the update in progress fails, or nil if there
 // is none.
-func rollbackTarget(g *argonv1.App) *argonv1.AppSpec {
-	if i := LastGood(g); g.GetUpdating() && i >= 0 {
+func rollbackSpec(g *argonv1.App) *argonv1.AppSpec {
+	if i := RollbackTarget(g); g.GetUpdating() && i >= 0 {
 		return g.GetHistory()[i].GetSpec()
 	}
 	return nil

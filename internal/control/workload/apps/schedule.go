@@ -15,9 +15,9 @@ import (
 // This file evaluates cron schedules as Vixie cron does; see crontab(5) and cron(8).
 
 const (
-	// maxClockShift is the size from which a change of a zone's offset is no longer treated as a
-	// daylight saving change.
-	maxClockShift = 3 * time.Hour
+	// MaxClockShift is the size from which a change of the time is treated as a correction, for which
+	// a schedule does not compensate.
+	MaxClockShift = 3 * time.Hour
 	// starBit marks a field of a cron.SpecSchedule as a wildcard.
 	starBit = 1 << 63
 )
@@ -119,7 +119,7 @@ func (s zonedSchedule) Next(t time.Time) time.Time {
 func (s zonedSchedule) shiftAt(t time.Time) time.Duration {
 	_, before := t.Add(-time.Second).In(s.location).Zone()
 	_, after := t.In(s.location).Zone()
-	if shift := time.Duration(after-before) * time.Second; s.fixed && shift.Abs() < maxClockShift {
+	if shift := time.Duration(after-before) * time.Second; s.fixed && shift.Abs() < MaxClockShift {
 		return shift
 	}
 	return 0

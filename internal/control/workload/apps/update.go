@@ -37,7 +37,7 @@ func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
 	s.Instances, s.Everywhere, s.Singleton = current.GetInstances(), current.GetEverywhere(), current.GetSingleton()
 	s.UpdateDeadline, s.OnUpdateFailure = proto.CloneOf(current.GetUpdateDeadline()), current.GetOnUpdateFailure()
 	s.UpdateOrder, s.DependsOn = current.GetUpdateOrder(), proto.CloneOf(current).GetDependsOn()
-	s.AllowMessaging = slices.Clone(current.GetAllowMessaging())
+	s.AllowMessaging, s.MinAvailable = slices.Clone(current.GetAllowMessaging()), current.GetMinAvailable()
 	// Without host devices, an editor may have set the hooks, so they must not gain access to devices.
 	if len(current.GetTemplate().GetContainer().GetDevices()) > 0 || len(s.GetTemplate().GetContainer().GetDevices()) == 0 {
 		s.BackupHooks = proto.CloneOf(current.GetBackupHooks())
@@ -53,6 +53,17 @@ func LastGood(g *argonv1.App) int {
 		}
 	}
 	return -1
+}
+
+// RollbackTarget returns the index of the revision that an automatic rollback restores, or -1. It prefers
+// a revision whose instances became healthy over a later revision whose update never completed.
+func RollbackTarget(g *argonv1.App) int {
+	for i, r := range slices.Backward(g.GetHistory()) {
+		if r.GetFailure() == "" && !r.GetUnverified() {
+			return i
+		}
+	}
+	return LastGood(g)
 }
 
 // SamePlacement reports whether two specs require the same zone and server labels.

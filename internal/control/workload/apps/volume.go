@@ -1,6 +1,7 @@
 package apps
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -67,30 +68,74 @@ func LacksVolumes(m *argonv1.Machine) bool {
 	return len(m.GetSpec().GetVolumeIds()) < len(m.GetSpec().GetContainer().GetMounts())
 }
 
-// Mounting returns the apps in the selected project whose specs name a volume.
+// checkAvailable returns an error if an instance of g must not start to use an existing volume.
+func checkAvailable(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume, v *argonv1.Volume) error {
+	name := v.GetMeta().GetName()
+	switch {
+	case v.GetRemoving():
+		return fmt.Errorf("volume %s is being removed", name)
+	case v.GetBackupJobId() != "", v.GetCheckpointId() != "", v.GetTemporaryFor() != nil:
+		return fmt.Errorf("volume %s belongs to a restore, a checkpoint or an import", name)
+	case !PerInstance(mount): // The API has checked this name.
+		return nil
+	}
+	if owner := OtherOwner(st, g, name); owner != nil {
+		return fmt.Errorf("volume %s belongs to app %s", name, owner.GetMeta().GetName())
+	}
+	return nil
+}
+
+// OtherOwner returns an app that reserves a volume and cannot share it with g, or nil if there is none.
+func OtherOwner(st *catalog.State, g *argonv1.App, volume string) *argonv1.App {
+	for _, other := range Mounting(st.InProjectOf(g), volume) {
+		if other.GetMeta().GetId() != g.GetMeta().GetId() && !MayShareVolumes(g, other) {
+			return other
+		}
+	}
+	return nil
+}
+
+// Mounting returns the apps in the selected project that reserve a volume; see [Reserves].
 func Mounting(st *catalog.State, volume string) (list []*argonv1.App) {
 	for g := range st.Apps.InProject() {
-		if slices.ContainsFunc(g.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
-			return v.GetName() == volume || slices.ContainsFunc(Slots(st, g), func(s Slot) bool { return VolumeName(v, s.Number) == volume })
-		}) {
+		if Reserves(st, g, volume) {
 			list = append(list, g)
 		}
 	}
 	return list
 }
 
+// Reserves reports whether one of an app's desired instances mounts the named volume, even if that instance
+// does not exist yet. An app that is scaled to zero reserves the volumes of all instance numbers.
+func Reserves(st *catalog.State, g *argonv1.App, volume string) bool {
+	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool {
+		number, ok := instanceNumber(mount, volume)
+		if ok && g.GetSpec().GetEverywhere() {
+			return slices.ContainsFunc(Slots(st, g), func(s Slot) bool { return s.Number == number })
+		}
+		return ok && number <= cmp.Or(Count(g.GetSpec()), MaxInstances)
+	})
+}
+
 // MatchesVolume reports whether a mount refers to the named volume for some instance number, even if
 // the app has no such instance.
 func MatchesVolume(mount *argonv1.AppVolume, volume string) bool {
+	_, ok := instanceNumber(mount, volume)
+	return ok
+}
+
+// instanceNumber returns the number of the instance for which a mount refers to the named volume.
+func instanceNumber(mount *argonv1.AppVolume, volume string) (number uint32, ok bool) {
 	prefix, _, perInstance := strings.Cut(mount.GetName(), InstancePlaceholder)
 	if !perInstance {
-		return volume == prefix
+		return 1, volume == prefix
 	}
 	rest, ok := strings.CutPrefix(volume, prefix)
 	for digits := 1; ok && digits <= len(rest); digits++ {
-		if number, err := strconv.ParseUint(rest[:digits], 10, 16); err == nil && VolumeName(mount, uint32(number)) == volume {
-			return true
+		n, err := strconv.ParseUint(rest[:digits], 10, 16)
+		if err == nil && n > 0 && VolumeName(mount, uint32(n)) == volume {
+			return uint32(n), true
 		}
 	}
-	return false
+	return 0, false
 }

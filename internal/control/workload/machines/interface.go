@@ -67,6 +67,9 @@ func FreeAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, m *argon
 				return true
 			}
 		}
+		for range st.AppsWithAddress(n.GetMeta().GetId(), a.String()) {
+			return true
+		}
 		return sharesAddress(m, n.GetMeta().GetId(), a) || len(SharingAddress(st, n.GetMeta().GetId(), a)) > 0
 	}
 	if n.GetSpec().GetBridged() == nil {

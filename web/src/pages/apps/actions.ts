@@ -175,7 +175,7 @@ export const rollBackApp = (app: Named, to: number) =>
   });
 
 export function appActions(app: Live<"app">): Actions {
-  const previous = app.record.history.at(-1);
+  const previous = app.record.history.findLast((r) => !r.failure);
   return [update(app), scale(app), previous && rollBackApp(app, previous.revision)];
 }
 

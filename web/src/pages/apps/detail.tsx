@@ -11,7 +11,7 @@ import { bytes, count } from "@/lib/format";
 import { param, pathOf } from "@/lib/router";
 import { appActions, appMenu, rollBackApp } from "@/pages/apps/actions";
 import { dependencyName, probeName } from "@/pages/apps/lifecycle";
-import { appState } from "@/pages/apps/list";
+import { appState, rollbackNotice } from "@/pages/apps/list";
 import { runtimeFacts } from "@/pages/apps/options";
 import { ObjectEvents } from "@/pages/events";
 import { machineAddresses, machineState } from "@/pages/machines/actions";
@@ -167,7 +167,7 @@ export function AppPage({ project, name }: { project: string; name: string }) {
   ).length;
   return (
     <Page title={name} parent={["Apps", "/apps"]} state={appState(app)} actions={appActions(app)} menu={appMenu(app)}>
-      <Notices items={[problem, waitingFor && `Waiting for ${waitingFor}.`]} />
+      <Notices items={[problem, rollbackNotice(app), waitingFor && `Waiting for ${waitingFor}.`]} />
       {updating && (
         <Card title={`Rolling update to revision ${revision}`}>
           <ProgressBar

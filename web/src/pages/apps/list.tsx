@@ -21,6 +21,11 @@ export function appState({ record, view }: Live<"app">): string {
   return view.healthy < view.desired ? "degraded" : "running";
 }
 
+/** Describes the app's last update if that update was rolled back. */
+export function rollbackNotice({ record: { failedUpdate: f } }: Live<"app">): string {
+  return f?.rolledBack ? `Update to revision ${f.revision} failed and was rolled back: ${f.reason}` : "";
+}
+
 function Apps({ jobs }: { jobs: boolean }) {
   return (
     <List<Live<"app">>
@@ -40,7 +45,9 @@ function Apps({ jobs }: { jobs: boolean }) {
           ? col.text("Schedule", (a) => a.record.spec?.job?.schedule)
           : col.tags("Ports", (a) => portNames(a.record.spec?.template?.ports)),
         jobs && col.time("Next run", (a) => a.view.nextRun),
-        col.text("Problem", (a) => (a.record.waitingFor ? `waiting for ${a.record.waitingFor}` : a.record.problem)),
+        col.text("Problem", (a) =>
+          a.record.waitingFor ? `waiting for ${a.record.waitingFor}` : a.record.problem || rollbackNotice(a),
+        ),
       ]}
     />
   );

@@ -1,0 +1,227 @@
+package controller
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/encoding/prototext"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// specWith returns the spec of webApp without instances, merged with fields in the protobuf text format.
+func specWith(t *testing.T, fields string) *argonv1.AppSpec {
+	t.Helper()
+	s, more := webApp().GetSpec(), &argonv1.AppSpec{}
+	if err := prototext.Unmarshal([]byte(fields), more); err != nil {
+		t.Fatal(err)
+	}
+	s.Instances = 0
+	proto.Merge(s, more)
+	return s
+}
+
+// update starts an update to a spec with the given command.
+func (r *appCluster) update(s *argonv1.AppSpec, command string) {
+	g := updated(r.Apps.Get("g"), command)
+	g.Spec, s.Template.Container.Command = s, []string{command}
+	r.Apps.Put("g", g)
+}
+
+func TestRollbackIsValidatedAndAdmitted(t *testing.T) {
+	container := func(fields string) string { return "template {container {" + fields + "}}" }
+	const zero, null = `devices {host_path: "/dev/zero"}`, `devices {host_path: "/dev/null"}`
+	const ptrace = `capabilities: "SYS_PTRACE"`
+	for name, tt := range map[string]struct{ previous, current, refusal string }{
+		"unprivileged":           {},
+		"minimum available":      {previous: "instances: 3 min_available: 2"},
+		"kept capability":        {container(ptrace), container(ptrace), ""},
+		"kept device":            {container(zero), container(zero), ""},
+		"withdrawn capability":   {container(ptrace), "", "SYS_PTRACE"},
+		"withdrawn device":       {container(zero), "", "cluster admin"},
+		"replaced device":        {container(zero), container(null), "cluster admin"},
+		"capability with device": {container(zero + ptrace), container(zero), "SYS_PTRACE"},
+		"low port":               {"template {ports {cluster_port: 80 guest_port: 80}}", "", "port 80"},
+		"taken port":             {"template {ports {cluster_port: 8080 guest_port: 80}}", "", "already published"},
+		"withdrawn network":      {`template {networks {network_id: "lan"}}`, "", "lan"},
+		"removed secret":         {container(`secrets {name: "key"}`), "", "key"},
+		"removed share":          {`template {shares {name: "files" path: "/f"}}`, "", "files"},
+		"removed volume":         {`volumes {name: "v-{instance}" path: "/v"}`, "", "no longer exists"},
+		"one volume for two":     {`volumes {name: "v" path: "/v"}`, "", "cannot be shared"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := webApp()
+			g.Spec = specWith(t, tt.previous)
+			r := newAppCluster(t, g, "a", "b")
+			r.Projects.Put("lab", &argonv1.Project{Meta: meta("lab")})
+			g.Meta.Project, r.Images.Get("i").Meta.Project, r.Networks.Get("default").Meta.Project = "lab", "lab", "lab"
+			r.Networks.Put("lan", overlay("lan"))
+			r.machine("m", "a", run, running).Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080}}
+			r.Relink()
+			r.bad = "bad"
+			r.update(specWith(t, "instances: 2 on_update_failure: ON_UPDATE_FAILURE_ROLLBACK "+tt.current), r.bad)
+			r.settle()
+			g = r.Apps.Get("g")
+			_, refusal, _ := strings.Cut(g.GetProblem(), "cannot roll back: ")
+			if g.GetFailedUpdate().GetRolledBack() != (tt.refusal == "") || !strings.Contains(refusal, tt.refusal) {
+				t.Errorf("want refusal %q, got app %v", tt.refusal, g)
+			}
+			if err := appops.Validate(r.State, g); err != nil {
+				t.Errorf("the stored app is invalid: %v", err)
+			}
+		})
+	}
+}
+
+func TestRollbackRestoresSecretVersion(t *testing.T) {
+	for previous, want := range map[uint32]uint32{1: 3, 2: 2} {
+		g := webApp()
+		g.Spec.Template.Container.Secrets = []*argonv1.SecretRef{{Name: "key", Version: previous}}
+		r := newAppCluster(t, updated(g, "bad"), "a")
+		values := []*argonv1.SecretValue{{Version: 2}, {Version: 3}}
+		r.Secrets.Put("key", &argonv1.Secret{Meta: meta("key"), Values: values})
+		r.bad = "bad"
+		r.settle()
+		r.expectRunning("bad", 0)
+		if got := r.Apps.Get("g").GetSpec().GetTemplate().GetContainer().GetSecrets()[0].GetVersion(); got != want {
+			t.Errorf("the rollback to version %d uses version %d, want %d", previous, got, want)
+		}
+	}
+}
+
+func TestSlotsOfInvalidApp(t *testing.T) {
+	g := webApp()
+	g.Spec = specWith(t, `instances: 1 volumes {name: "v" path: "/v" local: true}`)
+	r := newAppCluster(t, g, "a", "b")
+	r.settle()
+	for everywhere, want := range map[bool]int{true: 2, false: apps.MaxInstances} {
+		g.Spec.Everywhere, g.Spec.Instances = everywhere, math.MaxUint32
+		if got := len(apps.Slots(r.State, g)); got != want {
+			t.Errorf("everywhere = %v: %d slots, want %d", everywhere, got, want)
+		}
+	}
+}
+
+// The last instance of an update crashes after it has run for two seconds.
+func TestUpdateOfAnyShapeFails(t *testing.T) {
+	for name, tt := range map[string]struct {
+		from, to string
+		offset   time.Duration
+	}{
+		"singleton":       {from: "instances: 1 singleton: true"},
+		"start-first":     {from: "instances: 2"},
+		"stop-first":      {from: "instances: 2 update_order: UPDATE_ORDER_STOP_FIRST"},
+		"everywhere":      {from: "everywhere: true"},
+		"from zero":       {to: "instances: 2"},
+		"scale up":        {from: "instances: 1", to: "instances: 3"},
+		"scale down":      {from: "instances: 3", to: "instances: 1"},
+		"to everywhere":   {from: "instances: 1", to: "everywhere: true"},
+		"from everywhere": {from: "everywhere: true", to: "instances: 1"},
+		"from a job":      {from: "job {tasks: 1}", to: "instances: 1"},
+		"slow clock":      {from: "instances: 2", offset: -time.Hour},
+		"fast clock":      {from: "instances: 2", offset: time.Hour},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := webApp()
+			g.Spec = specWith(t, tt.from)
+			r := newAppCluster(t, g, "a", "b")
+			r.clockOffset = tt.offset
+			r.settle()
+			r.update(specWith(t, cmp.Or(tt.to, tt.from)), "new")
+			outdated := func(s apps.Slot) bool {
+				return catalog.Named(&r.Machines, apps.Name(g, s.Number)).GetInstanceOf().GetRevision() != 2
+			}
+			for end := r.now.Add(time.Minute); slices.ContainsFunc(apps.Slots(r.State, r.Apps.Get("g")), outdated); {
+				if r.advance(100 * time.Millisecond); r.now.After(end) {
+					t.Fatalf("the update is stuck: %v", r.instances())
+				}
+			}
+			r.advance(2 * time.Second)
+			r.bad = "new"
+			r.advance(30 * time.Second)
+			if g = r.Apps.Get("g"); g.GetFailedUpdate().GetRevision() != 2 || g.GetFailedUpdate().GetServerId() == "" {
+				t.Errorf("the failure is not recorded: %v", g)
+			}
+		})
+	}
+}
+
+func TestUpdateFailsIfInstanceCannotBePlaced(t *testing.T) {
+	r := newAppCluster(t, updated(webApp(), "new"), "a")
+	r.set(func(g *argonv1.App) { g.Spec.Template.MemoryBytes = 12 * gib })
+	r.advance(150 * time.Second)
+	r.expectRunning("new", 0)
+	r.expect("web-1@a", "web-2@a", "web-3@a")
+}
+
+func TestRollbackRestoresOnlyLastHealthyRevision(t *testing.T) {
+	r := newAppCluster(t, updated(webApp(), "good"), "a")
+	r.settle()
+	r.Apps.Put("g", updated(updated(r.Apps.Get("g"), "superseded"), "bad"))
+	r.bad = "bad"
+	r.advance(2 * time.Second)
+	r.bad = "good"
+	r.advance(time.Minute)
+	r.expectRunning("good", 3)
+	if g := r.Apps.Get("g"); !g.GetUpdatePaused() || g.GetFailedUpdate().GetRevision() != 4 {
+		t.Errorf("the failed rollback is not paused: %v", g)
+	}
+}
+
+func TestFailedRestartPausesUntilHealthy(t *testing.T) {
+	r := newAppCluster(t, updated(webApp(), "serve"), "a")
+	r.settle()
+	r.set(func(g *argonv1.App) { g.Revision, g.Restart, g.Updating = 3, 3, true })
+	for _, step := range []struct {
+		bad      string
+		duration time.Duration
+		paused   bool
+	}{{"serve", 5 * time.Second, true}, {"", 2 * time.Second, true}, {"", time.Minute, false}} {
+		r.bad = step.bad
+		r.advance(step.duration)
+		if g := r.Apps.Get("g"); g.GetUpdatePaused() != step.paused || (g.GetFailedUpdate() != nil) != step.paused {
+			t.Fatalf("%+v: got %v", step, g)
+		}
+	}
+}
+
+func TestUpdateWithoutRestartIgnoresBudget(t *testing.T) {
+	r := newAppCluster(t, updated(webApp(), "serve"), "a")
+	r.settle()
+	r.update(specWith(t, "instances: 3 template {priority: PRIORITY_LOW}"), "serve")
+	r.advance(100 * time.Millisecond)
+	for m := range r.InstancesOf("g") {
+		if m.GetSpec().GetPriority() != argonv1.Priority_PRIORITY_LOW {
+			t.Errorf("%s was not updated in the first pass", m.GetMeta().GetName())
+		}
+	}
+}
+
+func TestServiceBecomesJob(t *testing.T) {
+	r := newAppCluster(t, webApp(), "a")
+	r.settle()
+	r.update(specWith(t, "job {tasks: 1}"), "once")
+	if r.settle(); r.Apps.Get("g").GetRunEnded() == nil {
+		t.Errorf("the job did not run: %v", r.instances())
+	}
+}
+
+func TestInstanceDoesNotTakeReservedVolume(t *testing.T) {
+	g, owner := webApp(), webApp()
+	g.Spec = specWith(t, `instances: 2 volumes {name: "v-{instance}" path: "/v"}`)
+	owner.Meta, owner.Spec = meta("db"), specWith(t, `volumes {name: "v-2" path: "/v"}`)
+	r := newAppCluster(t, g, "a", "b")
+	r.Apps.Put("db", owner)
+	r.volume("v-2", 1, "a:in")
+	if r.settle(); !strings.Contains(r.Apps.Get("g").GetProblem(), "belongs to app db") {
+		t.Errorf("the conflict is not reported; instances: %v", r.instances())
+	}
+}
