@@ -127,7 +127,7 @@ func TestSetAppRejects(t *testing.T) {
 		"checkpointInterval applies only to": func(s *argonv1.AppSpec) { s.Template.CheckpointInterval = durationpb.New(time.Hour) },
 		"cannot resume from a checkpoint":    func(s *argonv1.AppSpec) { s.Template.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME },
 		"invalid update deadline":            func(s *argonv1.AppSpec) { s.UpdateDeadline = durationpb.New(time.Millisecond) },
-		"invalid update failure action":      func(s *argonv1.AppSpec) { s.OnUpdateFailure = 9 },
+		"unknown OnUpdateFailure value":      func(s *argonv1.AppSpec) { s.OnUpdateFailure = 9 },
 	} {
 		spec := dbSpec()
 		change(spec)
