@@ -36,7 +36,7 @@ func TestMessagingGroupNeedsConsent(t *testing.T) {
 	}
 	finishUpdate := func() error {
 		_, err := w.store.Apps.Update(t.Context(), get("billing").GetMeta().GetId(), func(g *argonv1.App) error {
-			g.Updating = false
+			g.Updating, g.Unverified = false, false
 			return nil
 		})
 		return err
@@ -56,6 +56,7 @@ func TestMessagingGroupNeedsConsent(t *testing.T) {
 		{"consent to an invalid name", set("shop", spec("", "A b")), `"A b"`},
 		{"consent", set("shop", spec("", "billing")), ""},
 		{"join", set("billing", spec("shop")), ""},
+		{"finish joining", finishUpdate, ""},
 		{"withdraw consent from a member", set("shop", spec("")), isMember},
 		{"leave", set("billing", spec("")), ""},
 		{"withdraw consent while a rollback is possible", set("shop", spec("")), isMember},

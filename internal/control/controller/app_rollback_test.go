@@ -164,6 +164,7 @@ func TestUpdateFailsIfInstanceCannotBePlaced(t *testing.T) {
 
 func TestRollbackRestoresOnlyLastHealthyRevision(t *testing.T) {
 	r := newAppCluster(t, updated(webApp(), "good"), "a")
+	r.set(func(g *argonv1.App) { g.Spec.UpdateOrder = stopFirst })
 	r.settle()
 	r.Apps.Put("g", updated(updated(r.Apps.Get("g"), "superseded"), "bad"))
 	r.bad = "bad"

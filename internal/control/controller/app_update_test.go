@@ -162,7 +162,7 @@ func TestRollbackRespectsQuota(t *testing.T) {
 	r.Apps.Put("g", g)
 	r.unhealthy = "new"
 	r.advance(150 * time.Second)
-	if g = r.Apps.Get("g"); !strings.Contains(g.GetProblem(), "cannot roll back: memory quota") {
+	if g = r.Apps.Get("g"); !strings.Contains(g.GetProblem(), "cannot roll back: project default: memory quota") {
 		t.Errorf("the update is not paused: %v", g)
 	}
 }

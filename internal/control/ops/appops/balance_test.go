@@ -14,5 +14,5 @@ import (
 // rejected instead of waiting forever.
 func TestAppVolumesMustBePlaceable(t *testing.T) {
 	g := &argonv1.App{Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "d", Path: "/d", Storage: &argonv1.Storage{Class: "tape"}}}}}
-	opstest.WantError(t, checkAppVolumes(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk has class")
+	opstest.WantError(t, checkVolumesAvailable(catalog.NewState(), g), connect.CodeInvalidArgument, "no disk has class")
 }
