@@ -49,7 +49,7 @@ func planApp(st *catalog.State, g *argonv1.App) error {
 
 // planSpec is like planApp, but does not require free capacity.
 func planSpec(st *catalog.State, g *argonv1.App) error {
-	return runSteps(st, g, resolveSpec, checkAwaitedJobs, checkVolumesAvailable, checkRemovedInstances)
+	return runSteps(st, g, checkAwaitedJobs, resolveSpec, checkVolumesAvailable, checkRemovedInstances)
 }
 
 // resolveSpec fills in the defaults of an app's spec and validates it.
