@@ -41,6 +41,8 @@ func everyFeature() []layout.Network {
 			{IP: addr("2001:db8::51"), Bridge: "br0", To: inside[1], Tap: tap, Ports: []layout.FloatingIPPort{{Number: 53, UDP: true}}},
 		},
 	}
+	overlay.Members[0].Exceptions.MACs = []string{"00:00:5e:00:01:07"}
+	overlay.Underlay.NoEgress = []uint16{3300}
 	for _, out := range []bool{false, true} {
 		overlay.Rules = append(overlay.Rules,
 			layout.Rule{
