@@ -19,7 +19,7 @@ func TestEditorOfDefaultProjectGetsNoLoopbackPort(t *testing.T) {
 	w.root.ok("CreateMachine", newMachine, "admins", fmt.Sprintf(", "+port, 8000))
 	editor.ok("CreateMachine", newMachine, "editors", fmt.Sprintf(", "+port, 8001))
 	editor.ok("CreateApp", newApp, "web", fmt.Sprintf(", "+port, 8002))
-	const setPort = `{"name": %q, "updateMask": "ports", "spec": {` + port + `}}`
+	const setPort = `{"name": %q, "publish": [{"clusterPort": %d, "guestPort": 80}]}`
 	editor.ok("SetMachine", setPort, "editors", 8003)
 	editor.fails("needs port 8004 on localhost", "SetMachine", setPort, "admins", 8004)
 
