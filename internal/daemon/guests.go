@@ -57,7 +57,7 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 		return err
 	}
 	o.Containment, o.Confinement = about.Text, o.users.Describe()
-	o.NoOutboundReason = confine.BlockLoopback(about.Groups, o.clusterPorts(cephnode.PortsBlocked(p.cephSockets())))
+	o.NoOutboundReason = confine.BlockLoopback(about.Groups, o.clusterPorts(cephnode.Deployed(p.cephSockets())))
 	if o.NoOutboundReason == "" {
 		o.blockCeph = func(block bool) error { return loopback.Block(about.Groups, o.clusterPorts(block)) }
 	}

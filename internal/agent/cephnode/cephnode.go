@@ -93,7 +93,7 @@ func (r *Reconciler) reconcile(ctx context.Context, st *catalog.State) error {
 	ctx, cancel := context.WithTimeout(ctx, passTimeout)
 	defer cancel()
 	s, server := cephrecord.DeployedStore(st), st.Servers.Get(r.ServerID)
-	if err := r.guardPorts(st.Stores.Len() > 0); err != nil || r.Supervisor == nil {
+	if err := r.guardPorts(s != nil); err != nil || r.Supervisor == nil {
 		return err
 	}
 	if s == nil || server == nil {
@@ -124,22 +124,22 @@ func (r *Reconciler) reconcile(ctx context.Context, st *catalog.State) error {
 	return err
 }
 
-// PortsBlocked reports whether the last Reconciler with this RunDir saw a Ceph store. It lets a
+// Deployed reports whether the last Reconciler with this RunDir saw a deployed store. It lets a
 // restarted daemon keep Ceph's ports blocked before it has read the catalog.
-func PortsBlocked(runDir string) bool {
+func Deployed(runDir string) bool {
 	_, err := os.Stat(runDir)
 	return err == nil
 }
 
-// guardPorts blocks Ceph's ports for guests while the cluster has a Ceph store.
-func (r *Reconciler) guardPorts(block bool) error {
-	if r.BlockPorts == nil || block == PortsBlocked(r.RunDir) {
+// guardPorts blocks Ceph's ports for guests while the cluster has a deployed store.
+func (r *Reconciler) guardPorts(deployed bool) error {
+	if r.BlockPorts == nil || deployed == Deployed(r.RunDir) {
 		return nil
 	}
-	if err := r.BlockPorts(block); err != nil {
+	if err := r.BlockPorts(deployed); err != nil {
 		return fmt.Errorf("update the guests' port filter: %w", err)
 	}
-	if block {
+	if deployed {
 		return os.MkdirAll(r.RunDir, 0o700)
 	}
 	return os.RemoveAll(r.RunDir)

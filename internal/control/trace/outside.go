@@ -83,9 +83,6 @@ func (w *walk) egress(on, to *argonv1.Server) bool {
 		if route.Device == loopback {
 			return true // the packet stays on the server
 		}
-		if !w.UDP && slices.Contains(layout.UnderlayOf(w.st, "").NoEgress, w.Port) {
-			return w.stop("TCP %d is a Ceph monitor port, which is closed while the cluster has an external store", w.Port)
-		}
 		if !w.checkHost(p, argonv1.HostTraffic_HOST_TRAFFIC_ROUTED) {
 			return false
 		}

@@ -69,7 +69,6 @@ func Apply(networks []layout.Network) error {
 		if err != nil {
 			return fmt.Errorf("filter: build nftables rules: %w", err)
 		}
-		closeEgressPorts(c, table[nftables.TableFamilyINet], networks[0].Underlay.NoEgress)
 		dropForgedFrames(c, table[nftables.TableFamilyBridge], networks)
 		protectHost(c, table[nftables.TableFamilyIPv4], networks)
 		if slices.ContainsFunc(networks, layout.Network.HasIPv6) { // Add IPv6 rules only when needed, because this host may have IPv6 disabled.

@@ -42,7 +42,6 @@ func everyFeature() []layout.Network {
 		},
 	}
 	overlay.Members[0].Exceptions.MACs = []string{"00:00:5e:00:01:07"}
-	overlay.Underlay.NoEgress = []uint16{3300}
 	for _, out := range []bool{false, true} {
 		overlay.Rules = append(overlay.Rules,
 			layout.Rule{

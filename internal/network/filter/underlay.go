@@ -41,20 +41,6 @@ func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 	return nil
 }
 
-// closeEgressPorts drops the TCP segments that this server would route from a workload to the given ports.
-func closeEgressPorts(c *nftables.Conn, t *nftables.Table, ports []uint16) {
-	if len(ports) == 0 {
-		return
-	}
-	r := rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "egress_ports", Type: nftables.ChainTypeFilter,
-		Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter,
-	})}
-	for _, p := range ports {
-		r.add(join(from(bridges), not(to(bridges)), protocol(tcp), port(p), drop))
-	}
-}
-
 // dropForgedFrames adds rules that drop forged frames arriving from a VXLAN device. Servers tunnel
 // only unicast frames addressed to a workload, so any broadcast frame, multicast frame or frame for
 // the gateway must be forged. With these rules, an attacker can inject a frame only by knowing a

@@ -4,8 +4,6 @@ import (
 	"net/netip"
 	"testing"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
@@ -73,23 +71,5 @@ func TestVXLANOnlyToClusterAddress(t *testing.T) {
 	}
 	if atSecond(blockedTimeout) {
 		t.Error("a packet to another address of the host was accepted")
-	}
-}
-
-func TestExternalCephIsClosed(t *testing.T) {
-	st, w := catalog.NewState(), newTestbed(t)
-	st.Stores.Put("external", &argonv1.Store{})
-	w.network.Underlay = layout.UnderlayOf(st, "")
-	w.apply()
-	listen(t, w.outside, ":80")
-	listen(t, w.outside, ":3300")
-	listen(t, w.db, ":3300")
-	for _, to := range []string{externalAddress + ":80", "10.7.0.3:3300"} {
-		if !reaches(t, w.machine, "", to) {
-			t.Errorf("cannot connect to %s", to)
-		}
-	}
-	if !blocked(t, w.machine, "", externalAddress+":3300") {
-		t.Error("connected to a monitor")
 	}
 }

@@ -20,9 +20,6 @@ type Underlay struct {
 	Addresses []netip.Addr
 	// Ports are the cluster TCP ports of all servers, sorted.
 	Ports []uint16
-	// NoEgress lists the TCP ports that overlay networks cannot reach on any external address. These are
-	// the monitor ports while the cluster has an external Ceph store, whose addresses can change.
-	NoEgress []uint16 `json:",omitempty"`
 }
 
 // UnderlayOf returns the underlay as seen from a server. The cost is linear in the number of servers.
@@ -33,11 +30,6 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 	}
 	if cephrecord.DeployedStore(st) != nil {
 		u.Ports = append(u.Ports, cephrecord.Ports()...)
-	}
-	for s := range st.Stores.Values() {
-		if s.GetDeployment() == nil {
-			u.NoEgress = []uint16{cephrecord.MonitorPort, cephrecord.LegacyMonitorPort}
-		}
 	}
 	for s := range st.Servers.Values() {
 		for _, text := range []string{s.GetAddress(), s.GetDataAddress()} {
@@ -57,8 +49,7 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 	local, _ := netip.ParseAddr(st.Servers.Get(serverID).GetAddress()) // zero for a host name
 	slices.SortFunc(u.Addresses, netip.Addr.Compare)
 	slices.Sort(u.Ports)
-	u.Local, u.Addresses, u.Ports = local.Unmap().WithZone(""), slices.Compact(u.Addresses), slices.Compact(u.Ports)
-	return u
+	return Underlay{Local: local.Unmap().WithZone(""), Addresses: slices.Compact(u.Addresses), Ports: slices.Compact(u.Ports)}
 }
 
 // IsClusterPort reports whether a TCP endpoint is one on which a server listens for other servers
