@@ -51,7 +51,9 @@ func TestSetMachineFields(t *testing.T) {
 	for _, mask := range []*fieldmaskpb.FieldMask{nil, {Paths: []string{"cloud_init.user_data"}}} {
 		refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{UserData: []byte("x")}}, UpdateMask: mask}, connect.CodeInvalidArgument, "use SetCloudInit")
 	}
-	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{StopTimeout: &durationpb.Duration{Seconds: 11, Nanos: -5}}}, connect.CodeInvalidArgument, "whole seconds")
+	refused(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{StopTimeout: &durationpb.Duration{Seconds: 11, Nanos: -5}}}, connect.CodeInvalidArgument, "stopTimeout")
+	fractional := &argonv1.MachineSpec{StopTimeout: &durationpb.Duration{Seconds: 11, Nanos: 5}}
+	refused(&argonv1.SetMachineRequest{Spec: fractional}, connect.CodeInvalidArgument, "whole seconds")
 	refused(&argonv1.SetMachineRequest{NewName: "other"}, connect.CodeAlreadyExists, "already exists")
 	refused(&argonv1.SetMachineRequest{NewName: "No!"}, connect.CodeInvalidArgument, "name")
 	refused(&argonv1.SetMachineRequest{Labels: map[string]string{"a=b": "c"}}, connect.CodeInvalidArgument, "KEY=VALUE")
