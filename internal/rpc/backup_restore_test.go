@@ -98,7 +98,8 @@ func (w backupSite) addVolume(name string) {
 }
 
 func (w backupSite) addMachine(by actor, spec string) {
-	by.ok("CreateMachine", `{"name": "db", "stopped": true, "diskBytes": 1048576, "spec": {%s}}`, spec)
+	w.addVolume("db")
+	by.ok("CreateMachine", `{"name": "db", "stopped": true, "spec": {"volumeIds": ["db"], %s}}`, spec)
 }
 
 func (w backupSite) addRule(by actor, name, network, action, more string) {

@@ -122,3 +122,12 @@ func TestOptionCapabilitiesLiftLimits(t *testing.T) {
 		t.Error("the limits were neither lifted nor reported")
 	}
 }
+
+// runc 1.1.15 rejects a user namespace in /proc/PID/fd. The test does not depend on the installed version.
+func TestUserNamespaceIsMounted(t *testing.T) {
+	c := newHost(t).run(t, container.Spec{Args: []string{"sleep", "1000"}})
+	config, err := os.ReadFile(fmt.Sprintf("/proc/%d/root/dev/shm/config.json", c.PID()))
+	if want := `{"type":"user","path":"/dev/shm/userns"}`; !strings.Contains(string(config), want) {
+		t.Errorf("runc's configuration lacks %s: %v", want, err)
+	}
+}

@@ -226,7 +226,7 @@ func TestCannotRun(t *testing.T) {
 	h := newHost(t)
 	for want, s := range map[string]container.Spec{
 		`"nothing": executable file not found`: {Args: []string{"nothing"}},
-		"permission denied":                    {Args: []string{"/bin"}},
+		"permission denied":                    {Args: []string{"/etc/hosts"}},
 		`the image has no user "web"`:          {Args: []string{"true"}, User: "web"},
 		"no such file or directory":            {Args: []string{"true"}, Mounts: []container.Mount{{Source: "/nowhere", Target: "/x"}}},
 		"no command specified":                 {},

@@ -146,6 +146,7 @@ func TestUnfinishedScrubRecordsRepair(t *testing.T) {
 	v := testVolume(inSyncState)
 	c := servingCore(t, v)
 	v = proto.CloneOf(v)
+	v.Generation = 7
 	for _, e := range c.event(0, func() { c.repair(0, c.cfg.Grain, []uint32{1}, nil) }) {
 		if e.Propose != nil {
 			applyUpdates(v, *e.Propose, time.Time{})
