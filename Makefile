@@ -134,13 +134,20 @@ $(PROGRAM): test/program/main.go
 REPORT   = $(GO) run ./test/report $(if $(CI),-strict)
 PACKAGES = $$(go list ./... | grep -v '/test/e2e$$\|/test/install$$')
 # Many tests wait for timeouts, so more packages run at once than there are cores.
-UNIT     = -json -vet=off -p 4 -timeout 20m -skip '^TestSoak$$'
-E2E      = $(GO) test -json -vet=off -count 1 ./test/e2e
+UNIT     = $(TEST_FLAGS) -p 4 -timeout 20m
+E2E      = $(GO) test $(TEST_FLAGS) -count 1 ./test/e2e
+TEST_FLAGS = -json -vet=off -toolexec 'env GOGC=400'
+SLOW     = $(shell grep -o '^Test\w*' test/tiers/slow.txt | paste -sd '|')
+SLOW_PACKAGES = $$(grep -rlE --include '*_test.go' --exclude-dir e2e '^func ($(SLOW))\(' . | xargs dirname | sort -u)
 
 .PHONY: test
 test: needs-test build $(GUEST) ## Run unit tests, 100 simulation seeds and the main end-to-end tests
-	$(GO) test $(UNIT) $(PACKAGES) | $(REPORT)
+	$(GO) test $(UNIT) -skip '^(TestSoak|$(SLOW))$$' $(PACKAGES) | $(REPORT)
 	$(E2E) -parallel 3 -timeout 20m -tier quick | $(REPORT)
+
+.PHONY: test-slow
+test-slow: needs-ci build $(GUEST) ## Run the unit tests that test leaves out
+	$(GO) test $(UNIT) -run '^($(SLOW))$$' $(SLOW_PACKAGES) | $(REPORT)
 
 # Running every package under the race detector takes about 20 minutes on two cores. CI therefore
 # runs it only on replication and fencing, and qualify runs it on all packages.

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/spf13/cobra"
@@ -97,9 +98,26 @@ func check(t *testing.T, where, line string, whole bool) int {
 	return found
 }
 
+// sharedRoot serves the commands without flags, which leave no state in it. Building a command tree
+// is slow.
+var sharedRoot = sync.OnceValue(testRoot)
+
+// release lets the garbage collector free most of a command tree. Cobra keeps the flags that have
+// completion functions in a global map, and some of them refer to their commands.
+func release(cmd *cobra.Command) {
+	for _, child := range cmd.Commands() {
+		release(child)
+	}
+	cmd.ResetCommands()
+}
+
 // parseCommand finds the command and parses its flags and arguments without running it.
 func parseCommand(args []string, whole bool) error {
-	root := testRoot()
+	root := sharedRoot()
+	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) {
+		root = testRoot()
+		defer release(root)
+	}
 	cmd, rest, err := root.Find(args)
 	if err != nil {
 		return err

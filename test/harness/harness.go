@@ -83,7 +83,7 @@ func CrossBinary(t testing.TB, architecture string) string {
 // same settings as `make build`, so that the two share the build cache. flags are passed to go
 // build.
 func Build(output string, flags ...string) *exec.Cmd {
-	cmd := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-o", output}, flags, []string{"./cmd/argon"})...)
+	cmd := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-ldflags=-w", "-o", output}, flags, []string{"./cmd/argon"})...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	return cmd
 }
