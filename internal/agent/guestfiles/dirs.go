@@ -8,6 +8,7 @@ import (
 
 	"github.com/google/renameio/v2"
 
+	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/hypervisor/serial"
 )
 
@@ -59,9 +60,20 @@ func (d Dirs) Remove(guestID, machineID string) {
 	_ = os.RemoveAll(dir)
 }
 
+// Machines returns the ID of the machine of each guest directory.
+func (d Dirs) Machines() (ids []string) {
+	entries, _ := os.ReadDir(d.Guest("")) // A missing directory has no guests.
+	for _, e := range entries {
+		if id, _, ok := machine.ParseGuestID(e.Name()); ok {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
 // Kept implements agent/machine.Dirs.
 func (d Dirs) Kept() []string {
-	var ids []string
+	ids := d.Machines()
 	for _, dir := range []string{d.consoles(), filepath.Dir(d.Container("x"))} {
 		entries, _ := os.ReadDir(dir)
 		for _, e := range entries {
@@ -77,6 +89,10 @@ func (d Dirs) Kept() []string {
 func (d Dirs) Forget(machineID string) {
 	_ = os.Remove(d.console(machineID))
 	_ = os.RemoveAll(d.Container(machineID))
+	crashed, _ := filepath.Glob(d.Guest(machineID + "-*")) // Remove is not called if the server crashes.
+	for _, dir := range crashed {
+		_ = os.RemoveAll(dir)
+	}
 }
 
 // ConsoleLog returns the end of the console log of the machine's last guest on this server.
