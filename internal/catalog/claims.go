@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strconv"
@@ -155,3 +156,42 @@ func (c *change) claim(id string, has, had claimed) {
 }
 
 func conflict(*mvccpb.KeyValue) error { return ErrConflict }
+
+// Claims returns the names and other unique values that the records use. It maps the etcd key of
+// each value to the IDs of the records that use it. A consistent state has one ID per key.
+func (st *State) Claims() map[string][]string {
+	claims := map[string][]string{}
+	for _, k := range stateKinds {
+		k.addClaims(st, claims)
+	}
+	return claims
+}
+
+func (t descriptor[T]) addClaims(st *State, claims map[string][]string) {
+	if t.nameOf == nil {
+		return
+	}
+	for id, r := range t.records(st).All() {
+		name := t.nameKeyOf(r)
+		claims[name] = append(claims[name], id)
+		for _, key := range t.claimed(r).own {
+			claims[uniquePrefix+key] = append(claims[uniquePrefix+key], id)
+		}
+	}
+}
+
+// Reservations returns the names and other unique values that were reserved at a revision. It maps
+// the etcd key of each value to the ID of a record, and must agree with State.Claims.
+func (s *Store) Reservations(ctx context.Context, revision int64) (map[string]string, error) {
+	reserved := map[string]string{}
+	for _, prefix := range []string{namesPrefix, uniquePrefix} {
+		res, err := s.etcd.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(revision))
+		if err != nil {
+			return nil, fmt.Errorf("catalog: read %s: %w", prefix, err)
+		}
+		for _, kv := range res.Kvs {
+			reserved[string(kv.Key)] = string(kv.Value)
+		}
+	}
+	return reserved, nil
+}

@@ -173,6 +173,8 @@ type kind interface {
 	// initRecords initializes the records of this kind in st. It clones them from the state "from",
 	// or leaves them empty if that state is nil.
 	initRecords(st, from *State)
+	// addClaims adds the names and unique values of a state's records to claims. See State.Claims.
+	addClaims(st *State, claims map[string][]string)
 	// relink rebuilds the secondary index of a state's records.
 	relink(st *State)
 	// apply updates st with one etcd event, which either writes or deletes a record's key.

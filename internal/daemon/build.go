@@ -91,6 +91,7 @@ type memberParts struct {
 	replicas  *replica.Disks
 	appImages imagestore.Apps
 	disks     *storage.Disks
+	volumes   *storage.Volumes
 	history   *history.Recorder
 	peers     *peer.Clients
 	mirror    *mirror.Store
@@ -192,7 +193,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 		Stores: movable, Catalog: storage.Records{Store: m.store}, View: store.View, Source: backupops.RestoreSource{Parts: s.Parts}, Note: store.Note,
 	}
 	m.mirror = store
-	volumes := storage.NewVolumes(storage.Options{
+	m.volumes = storage.NewVolumes(storage.Options{
 		Stores: restorable, Barrier: meeting, Socket: s.paths.nbd, FDStore: s.fdStore, Owner: s.users.Of, Metrics: served,
 		ShuttingDown: func() bool { return ctx.Err() != nil }, Log: s.Log,
 	})
@@ -212,7 +213,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.agent = agent.New(agent.Options{
 		ServerID: id, Store: m.store, View: m.view, Gate: m.gate,
 		Identity:    shutdown.Run{DaemonID: s.member.Lease.RunID, StartID: s.startID},
-		Volumes:     volumes,
+		Volumes:     m.volumes,
 		Replicas:    storage.NewReplicas(stores, store, m.disks, s.paths.leftovers()),
 		Space:       storage.NewSpace(m.disks, stores, s.paths.images(), usage, func() []*argonv1.ShareUsage { return m.apps.ShareUsage() }),
 		Images:      imagestore.Store{Images: m.images, Apps: m.appImages, Replicas: m.replicas, Peers: m.peers, Log: s.Log},
@@ -418,5 +419,8 @@ func (s *server) rpcParts(m *memberParts) *ops.Parts {
 		Now: time.Now, Log: s.Log, SignCertificate: m.apps.SignCertificate, DescribeFrozen: m.fence.DescribeFrozen,
 
 		Imports: &peerlimit.Counter{},
+		HostResources: backend.Host{
+			Agent: m.agent, Dirs: s.paths.guestDirs(), Mounts: m.mounts, VolumeSockets: m.volumes.Sockets,
+		}.Resources,
 	}
 }

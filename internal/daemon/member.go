@@ -136,6 +136,7 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 		func(ctx context.Context) error { return s.runFrontend(ctx, m) },
 		func(ctx context.Context) error { return m.networks.RunReleases(ctx, m.store) },
 		func(ctx context.Context) error { return s.keepLastKnown(ctx, m) },
+		func(ctx context.Context) error { return m.volumes.ReleaseSockets(ctx, m.view) },
 		m.observer.Run,
 		m.history.Run,
 		m.agent.Arrive,

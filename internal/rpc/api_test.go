@@ -155,8 +155,9 @@ func newFixture(t *testing.T) *fixture {
 	w.parts = &ops.Parts{
 		ServerID: "A", Store: w.store, View: w.view, Ledgers: placement.NewLedgers(w.view), Images: images,
 		Members: fakeMembers{}, Volumes: &fakeVolumes{}, Consoles: fakeConsoles{}, Guests: &fakeGuests{}, Now: time.Now, Log: log,
-		Lost:    func() map[string]time.Time { return nil },
-		HasKeys: func(context.Context, string) (bool, error) { return false, nil },
+		Lost:          func() map[string]time.Time { return nil },
+		HasKeys:       func(context.Context, string) (bool, error) { return false, nil },
+		HostResources: func(context.Context) ([]*argonv1.HostResource, error) { return nil, nil },
 		History: &history.Recorder{
 			ServerID: "A", State: w.view.State, Log: log,
 			Peer: func(string) (argonv1connect.MetricsServiceClient, error) { return nil, net.ErrClosed },

@@ -74,6 +74,7 @@ func TestConfinedServerProcedures(t *testing.T) {
 	w := confinedFixture(t)
 	api := New(w.local, w.parts.Log)
 	allowed := []string{"Admit", "RenewCertificate", "Status", "ListServers", "GetServer", "ListMachines", "GetMachine", "ListVolumes", "GetVolume"}
+	denied := []string{"FetchSecretKey", "CheckXenBoot", "GetNicCounters", "GetHostResources"}
 	all := procedures()
 	all[metricsPath] = ""
 	for procedure := range all {
@@ -82,7 +83,7 @@ func TestConfinedServerProcedures(t *testing.T) {
 		if err := api.authorize(ops.WithCaller(t.Context(), adminViaB), procedure); (err == nil) != wantForwarded {
 			t.Errorf("%s forwarded by a confined server: error %v, want allowed = %v", name, err, wantForwarded)
 		}
-		if permissionOf(procedure).GetAudience() == argonv1.Audience_AUDIENCE_SERVERS && name != "FetchSecretKey" && name != "CheckXenBoot" && name != "GetNicCounters" {
+		if permissionOf(procedure).GetAudience() == argonv1.Audience_AUDIENCE_SERVERS && !slices.Contains(denied, name) {
 			continue
 		}
 		want := wantForwarded || name == "BackupCluster" || allowsAnonymous(procedure)

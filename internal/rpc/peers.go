@@ -193,6 +193,12 @@ func (r remoteServers) GetNicCounters(ctx context.Context, req *argonv1.GetNicCo
 	return forwardUnary(ctx, r.self, req, r.client.GetNicCounters)
 }
 
+func (r remoteServers) GetHostResources(
+	ctx context.Context, req *argonv1.GetHostResourcesRequest,
+) (*argonv1.GetHostResourcesResponse, error) {
+	return forwardUnary(ctx, r.self, req, r.client.GetHostResources)
+}
+
 // remoteImages implements ops.ImagePeer.
 type remoteImages struct {
 	self   string

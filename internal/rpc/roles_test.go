@@ -45,6 +45,7 @@ func TestRoleTable(t *testing.T) {
 	// An empty request reaches most handlers. These handlers decide by the request's content.
 	binding := `{"binding": {"role": 1, "project": "shop"}}`
 	bodies := map[string]string{"GrantRole": binding, "RevokeRole": binding, "WatchEvents": `{"bookmark": true}`, "IssueClientCertificate": `{"name": "x"}`, "Diagnose": `{"server": "x"}`, "GetSupportBundle": `{"directory": "/.."}`}
+	bodies["CheckCluster"] = `{"grace": "0s"}`
 	logout := argonv1connect.AuthServiceLogoutProcedure
 	all := slices.DeleteFunc(slices.Sorted(maps.Keys(procedures())), func(p string) bool { return p == logout })
 	w.setPeers(unreachablePeers{})

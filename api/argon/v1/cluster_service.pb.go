@@ -142,6 +142,62 @@ func (SurvivabilityLimit) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{1}
 }
 
+// FindingLevel is the severity of a Finding.
+type FindingLevel int32
+
+const (
+	FindingLevel_FINDING_LEVEL_UNSPECIFIED FindingLevel = 0
+	// A state that Argon must never keep.
+	FindingLevel_FINDING_LEVEL_VIOLATION FindingLevel = 1
+	// A state that an administrator or a failure can cause, such as usage above a lowered quota.
+	FindingLevel_FINDING_LEVEL_WARNING FindingLevel = 2
+	// Work that has not ended yet, such as a task or a removal.
+	FindingLevel_FINDING_LEVEL_PENDING FindingLevel = 3
+)
+
+// Enum value maps for FindingLevel.
+var (
+	FindingLevel_name = map[int32]string{
+		0: "FINDING_LEVEL_UNSPECIFIED",
+		1: "FINDING_LEVEL_VIOLATION",
+		2: "FINDING_LEVEL_WARNING",
+		3: "FINDING_LEVEL_PENDING",
+	}
+	FindingLevel_value = map[string]int32{
+		"FINDING_LEVEL_UNSPECIFIED": 0,
+		"FINDING_LEVEL_VIOLATION":   1,
+		"FINDING_LEVEL_WARNING":     2,
+		"FINDING_LEVEL_PENDING":     3,
+	}
+)
+
+func (x FindingLevel) Enum() *FindingLevel {
+	p := new(FindingLevel)
+	*p = x
+	return p
+}
+
+func (x FindingLevel) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FindingLevel) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_cluster_service_proto_enumTypes[2].Descriptor()
+}
+
+func (FindingLevel) Type() protoreflect.EnumType {
+	return &file_argon_v1_cluster_service_proto_enumTypes[2]
+}
+
+func (x FindingLevel) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FindingLevel.Descriptor instead.
+func (FindingLevel) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{2}
+}
+
 // CatalogUsage describes the catalog's space usage.
 type CatalogUsage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3206,6 +3262,178 @@ func (x *RunBalanceResponse) GetBlockedReason() string {
 	return ""
 }
 
+type CheckClusterRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How long a violation must persist to be reported, because cleanup is asynchronous. The call
+	// returns as soon as no violation is left. The default is 30 seconds, and the limit is 10 minutes.
+	Grace         *durationpb.Duration `protobuf:"bytes,1,opt,name=grace,proto3" json:"grace,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckClusterRequest) Reset() {
+	*x = CheckClusterRequest{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckClusterRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckClusterRequest) ProtoMessage() {}
+
+func (x *CheckClusterRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckClusterRequest.ProtoReflect.Descriptor instead.
+func (*CheckClusterRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *CheckClusterRequest) GetGrace() *durationpb.Duration {
+	if x != nil {
+		return x.Grace
+	}
+	return nil
+}
+
+type CheckClusterResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first 1,000 findings, with violations first.
+	Findings      []*Finding `protobuf:"bytes,1,rep,name=findings,proto3" json:"findings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckClusterResponse) Reset() {
+	*x = CheckClusterResponse{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckClusterResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckClusterResponse) ProtoMessage() {}
+
+func (x *CheckClusterResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckClusterResponse.ProtoReflect.Descriptor instead.
+func (*CheckClusterResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *CheckClusterResponse) GetFindings() []*Finding {
+	if x != nil {
+		return x.Findings
+	}
+	return nil
+}
+
+// Finding is one result of a cluster check.
+type Finding struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Level FindingLevel           `protobuf:"varint,1,opt,name=level,proto3,enum=argon.v1.FindingLevel" json:"level,omitempty"`
+	// The invariant: "valid", "reference", "claim", "quota", "privilege", "leak" or "progress".
+	Invariant string `protobuf:"bytes,2,opt,name=invariant,proto3" json:"invariant,omitempty"`
+	// The kind of the object, such as "volume".
+	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The object's name. It has the form PROJECT/NAME outside the default project.
+	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	// A description of the problem.
+	Message       string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Finding) Reset() {
+	*x = Finding{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Finding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Finding) ProtoMessage() {}
+
+func (x *Finding) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Finding.ProtoReflect.Descriptor instead.
+func (*Finding) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *Finding) GetLevel() FindingLevel {
+	if x != nil {
+		return x.Level
+	}
+	return FindingLevel_FINDING_LEVEL_UNSPECIFIED
+}
+
+func (x *Finding) GetInvariant() string {
+	if x != nil {
+		return x.Invariant
+	}
+	return ""
+}
+
+func (x *Finding) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Finding) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Finding) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
 type CheckUpgradeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -3214,7 +3442,7 @@ type CheckUpgradeRequest struct {
 
 func (x *CheckUpgradeRequest) Reset() {
 	*x = CheckUpgradeRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[49]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3226,7 +3454,7 @@ func (x *CheckUpgradeRequest) String() string {
 func (*CheckUpgradeRequest) ProtoMessage() {}
 
 func (x *CheckUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[49]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3239,7 +3467,7 @@ func (x *CheckUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*CheckUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{49}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{52}
 }
 
 type CheckUpgradeResponse struct {
@@ -3258,7 +3486,7 @@ type CheckUpgradeResponse struct {
 
 func (x *CheckUpgradeResponse) Reset() {
 	*x = CheckUpgradeResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[50]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3270,7 +3498,7 @@ func (x *CheckUpgradeResponse) String() string {
 func (*CheckUpgradeResponse) ProtoMessage() {}
 
 func (x *CheckUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[50]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3283,7 +3511,7 @@ func (x *CheckUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*CheckUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{50}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CheckUpgradeResponse) GetReady() bool {
@@ -3329,7 +3557,7 @@ type SimulateRequest struct {
 
 func (x *SimulateRequest) Reset() {
 	*x = SimulateRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[51]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3569,7 @@ func (x *SimulateRequest) String() string {
 func (*SimulateRequest) ProtoMessage() {}
 
 func (x *SimulateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[51]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3582,7 @@ func (x *SimulateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateRequest.ProtoReflect.Descriptor instead.
 func (*SimulateRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{51}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SimulateRequest) GetLose() []string {
@@ -3400,7 +3628,7 @@ type SimulateResponse struct {
 
 func (x *SimulateResponse) Reset() {
 	*x = SimulateResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[52]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3412,7 +3640,7 @@ func (x *SimulateResponse) String() string {
 func (*SimulateResponse) ProtoMessage() {}
 
 func (x *SimulateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[52]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3425,7 +3653,7 @@ func (x *SimulateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateResponse.ProtoReflect.Descriptor instead.
 func (*SimulateResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{52}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SimulateResponse) GetBefore() *SimulateResponse_Summary {
@@ -3495,7 +3723,7 @@ type GetSupportBundleRequest struct {
 
 func (x *GetSupportBundleRequest) Reset() {
 	*x = GetSupportBundleRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[53]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3507,7 +3735,7 @@ func (x *GetSupportBundleRequest) String() string {
 func (*GetSupportBundleRequest) ProtoMessage() {}
 
 func (x *GetSupportBundleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[53]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3520,7 +3748,7 @@ func (x *GetSupportBundleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSupportBundleRequest.ProtoReflect.Descriptor instead.
 func (*GetSupportBundleRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{53}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *GetSupportBundleRequest) GetDirectory() string {
@@ -3544,7 +3772,7 @@ type GetSupportBundleResponse struct {
 
 func (x *GetSupportBundleResponse) Reset() {
 	*x = GetSupportBundleResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[54]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3556,7 +3784,7 @@ func (x *GetSupportBundleResponse) String() string {
 func (*GetSupportBundleResponse) ProtoMessage() {}
 
 func (x *GetSupportBundleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[54]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3569,7 +3797,7 @@ func (x *GetSupportBundleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSupportBundleResponse.ProtoReflect.Descriptor instead.
 func (*GetSupportBundleResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{54}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetSupportBundleResponse) GetData() []byte {
@@ -3604,7 +3832,7 @@ type SetConsoleCertificateRequest struct {
 
 func (x *SetConsoleCertificateRequest) Reset() {
 	*x = SetConsoleCertificateRequest{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[55]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3616,7 +3844,7 @@ func (x *SetConsoleCertificateRequest) String() string {
 func (*SetConsoleCertificateRequest) ProtoMessage() {}
 
 func (x *SetConsoleCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[55]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3629,7 +3857,7 @@ func (x *SetConsoleCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetConsoleCertificateRequest.ProtoReflect.Descriptor instead.
 func (*SetConsoleCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{55}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SetConsoleCertificateRequest) GetCertificatePem() string {
@@ -3656,7 +3884,7 @@ type SetConsoleCertificateResponse struct {
 
 func (x *SetConsoleCertificateResponse) Reset() {
 	*x = SetConsoleCertificateResponse{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[56]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3668,7 +3896,7 @@ func (x *SetConsoleCertificateResponse) String() string {
 func (*SetConsoleCertificateResponse) ProtoMessage() {}
 
 func (x *SetConsoleCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[56]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3681,7 +3909,7 @@ func (x *SetConsoleCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetConsoleCertificateResponse.ProtoReflect.Descriptor instead.
 func (*SetConsoleCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{56}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SetConsoleCertificateResponse) GetConsole() *ConsoleStatus {
@@ -3711,7 +3939,7 @@ type CheckUpgradeResponse_Step struct {
 
 func (x *CheckUpgradeResponse_Step) Reset() {
 	*x = CheckUpgradeResponse_Step{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[57]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3723,7 +3951,7 @@ func (x *CheckUpgradeResponse_Step) String() string {
 func (*CheckUpgradeResponse_Step) ProtoMessage() {}
 
 func (x *CheckUpgradeResponse_Step) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[57]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3736,7 +3964,7 @@ func (x *CheckUpgradeResponse_Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckUpgradeResponse_Step.ProtoReflect.Descriptor instead.
 func (*CheckUpgradeResponse_Step) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{50, 0}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{53, 0}
 }
 
 func (x *CheckUpgradeResponse_Step) GetServer() string {
@@ -3787,7 +4015,7 @@ type SimulateResponse_Summary struct {
 
 func (x *SimulateResponse_Summary) Reset() {
 	*x = SimulateResponse_Summary{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[58]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3799,7 +4027,7 @@ func (x *SimulateResponse_Summary) String() string {
 func (*SimulateResponse_Summary) ProtoMessage() {}
 
 func (x *SimulateResponse_Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[58]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3812,7 +4040,7 @@ func (x *SimulateResponse_Summary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateResponse_Summary.ProtoReflect.Descriptor instead.
 func (*SimulateResponse_Summary) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{52, 0}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{55, 0}
 }
 
 func (x *SimulateResponse_Summary) GetServers() uint32 {
@@ -3889,7 +4117,7 @@ type SimulateResponse_Problem struct {
 
 func (x *SimulateResponse_Problem) Reset() {
 	*x = SimulateResponse_Problem{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[59]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3901,7 +4129,7 @@ func (x *SimulateResponse_Problem) String() string {
 func (*SimulateResponse_Problem) ProtoMessage() {}
 
 func (x *SimulateResponse_Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[59]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3914,7 +4142,7 @@ func (x *SimulateResponse_Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateResponse_Problem.ProtoReflect.Descriptor instead.
 func (*SimulateResponse_Problem) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{52, 1}
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{55, 1}
 }
 
 func (x *SimulateResponse_Problem) GetName() string {
@@ -4151,7 +4379,17 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x11RunBalanceRequest\"h\n" +
 	"\x12RunBalanceResponse\x12+\n" +
 	"\x05moves\x18\x01 \x03(\v2\x15.argon.v1.BalanceMoveR\x05moves\x12%\n" +
-	"\x0eblocked_reason\x18\x02 \x01(\tR\rblockedReason\"\x15\n" +
+	"\x0eblocked_reason\x18\x02 \x01(\tR\rblockedReason\"F\n" +
+	"\x13CheckClusterRequest\x12/\n" +
+	"\x05grace\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05grace\"E\n" +
+	"\x14CheckClusterResponse\x12-\n" +
+	"\bfindings\x18\x01 \x03(\v2\x11.argon.v1.FindingR\bfindings\"\x97\x01\n" +
+	"\aFinding\x12,\n" +
+	"\x05level\x18\x01 \x01(\x0e2\x16.argon.v1.FindingLevelR\x05level\x12\x1c\n" +
+	"\tinvariant\x18\x02 \x01(\tR\tinvariant\x12\x12\n" +
+	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"\x15\n" +
 	"\x13CheckUpgradeRequest\"\xf9\x01\n" +
 	"\x14CheckUpgradeResponse\x12\x14\n" +
 	"\x05ready\x18\x01 \x01(\bR\x05ready\x12\x18\n" +
@@ -4212,7 +4450,12 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x1aSURVIVABILITY_LIMIT_QUORUM\x10\x01\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_REPLICAS\x10\x02\x12 \n" +
 	"\x1cSURVIVABILITY_LIMIT_CAPACITY\x10\x03\x12\x1f\n" +
-	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x042\xab\x13\n" +
+	"\x1bSURVIVABILITY_LIMIT_UNKNOWN\x10\x04*\x80\x01\n" +
+	"\fFindingLevel\x12\x1d\n" +
+	"\x19FINDING_LEVEL_UNSPECIFIED\x10\x00\x12\x1b\n" +
+	"\x17FINDING_LEVEL_VIOLATION\x10\x01\x12\x19\n" +
+	"\x15FINDING_LEVEL_WARNING\x10\x02\x12\x19\n" +
+	"\x15FINDING_LEVEL_PENDING\x10\x032\x91\x14\n" +
 	"\x0eClusterService\x12H\n" +
 	"\x04Init\x12\x15.argon.v1.InitRequest\x1a\x16.argon.v1.InitResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\x06\x18\x02\x12G\n" +
@@ -4260,7 +4503,9 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\rBackupCluster\x12\x1e.argon.v1.BackupClusterRequest\x1a\x1f.argon.v1.BackupClusterResponse\"\x17\x8a\xb5\x18\x13\n" +
 	"\acluster\x10\x03\x18\x01 \x018\x02@\x040\x01\x12d\n" +
 	"\fCheckUpgrade\x12\x1d.argon.v1.CheckUpgradeRequest\x1a\x1e.argon.v1.CheckUpgradeResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\acluster\x10\x01\x18\x018\x02@\x01\x12X\n" +
+	"\acluster\x10\x01\x18\x018\x02@\x01\x12d\n" +
+	"\fCheckCluster\x12\x1d.argon.v1.CheckClusterRequest\x1a\x1e.argon.v1.CheckClusterResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\x01\x18\x018\x02@\x04\x12X\n" +
 	"\bSimulate\x12\x19.argon.v1.SimulateRequest\x1a\x1a.argon.v1.SimulateResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\acluster\x10\x01\x18\x018\x02@\x01\x12r\n" +
 	"\x10GetSupportBundle\x12!.argon.v1.GetSupportBundleRequest\x1a\".argon.v1.GetSupportBundleResponse\"\x15\x8a\xb5\x18\x11\n" +
@@ -4280,195 +4525,204 @@ func file_argon_v1_cluster_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_cluster_service_proto_rawDescData
 }
 
-var file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(ClusterState)(0),                      // 0: argon.v1.ClusterState
 	(SurvivabilityLimit)(0),                // 1: argon.v1.SurvivabilityLimit
-	(*CatalogUsage)(nil),                   // 2: argon.v1.CatalogUsage
-	(*SetClusterRequest)(nil),              // 3: argon.v1.SetClusterRequest
-	(*SetClusterResponse)(nil),             // 4: argon.v1.SetClusterResponse
-	(*HaStatus)(nil),                       // 5: argon.v1.HaStatus
-	(*PauseHaRequest)(nil),                 // 6: argon.v1.PauseHaRequest
-	(*PauseHaResponse)(nil),                // 7: argon.v1.PauseHaResponse
-	(*ResumeHaRequest)(nil),                // 8: argon.v1.ResumeHaRequest
-	(*ResumeHaResponse)(nil),               // 9: argon.v1.ResumeHaResponse
-	(*GetHaRequest)(nil),                   // 10: argon.v1.GetHaRequest
-	(*GetHaResponse)(nil),                  // 11: argon.v1.GetHaResponse
-	(*InitRequest)(nil),                    // 12: argon.v1.InitRequest
-	(*InitResponse)(nil),                   // 13: argon.v1.InitResponse
-	(*JoinRequest)(nil),                    // 14: argon.v1.JoinRequest
-	(*JoinResponse)(nil),                   // 15: argon.v1.JoinResponse
-	(*AdmitRequest)(nil),                   // 16: argon.v1.AdmitRequest
-	(*AdmitResponse)(nil),                  // 17: argon.v1.AdmitResponse
-	(*RenewCertificateRequest)(nil),        // 18: argon.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil),       // 19: argon.v1.RenewCertificateResponse
-	(*RotateCaRequest)(nil),                // 20: argon.v1.RotateCaRequest
-	(*RotateCaResponse)(nil),               // 21: argon.v1.RotateCaResponse
-	(*BackupClusterRequest)(nil),           // 22: argon.v1.BackupClusterRequest
-	(*BackupClusterResponse)(nil),          // 23: argon.v1.BackupClusterResponse
-	(*StatusRequest)(nil),                  // 24: argon.v1.StatusRequest
-	(*StatusResponse)(nil),                 // 25: argon.v1.StatusResponse
-	(*Survivability)(nil),                  // 26: argon.v1.Survivability
-	(*SpareCapacity)(nil),                  // 27: argon.v1.SpareCapacity
-	(*CreateTokenRequest)(nil),             // 28: argon.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),            // 29: argon.v1.CreateTokenResponse
-	(*ListTokensRequest)(nil),              // 30: argon.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),             // 31: argon.v1.ListTokensResponse
-	(*DeleteTokenRequest)(nil),             // 32: argon.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),            // 33: argon.v1.DeleteTokenResponse
-	(*IssueClientCertificateRequest)(nil),  // 34: argon.v1.IssueClientCertificateRequest
-	(*IssueClientCertificateResponse)(nil), // 35: argon.v1.IssueClientCertificateResponse
-	(*ListClientsRequest)(nil),             // 36: argon.v1.ListClientsRequest
-	(*ListClientsResponse)(nil),            // 37: argon.v1.ListClientsResponse
-	(*RevokeClientRequest)(nil),            // 38: argon.v1.RevokeClientRequest
-	(*RevokeClientResponse)(nil),           // 39: argon.v1.RevokeClientResponse
-	(*ShowBalanceRequest)(nil),             // 40: argon.v1.ShowBalanceRequest
-	(*ShowBalanceResponse)(nil),            // 41: argon.v1.ShowBalanceResponse
-	(*BalanceServer)(nil),                  // 42: argon.v1.BalanceServer
-	(*BalanceMove)(nil),                    // 43: argon.v1.BalanceMove
-	(*ShutdownProgress)(nil),               // 44: argon.v1.ShutdownProgress
-	(*ShutDownClusterRequest)(nil),         // 45: argon.v1.ShutDownClusterRequest
-	(*ShutDownClusterResponse)(nil),        // 46: argon.v1.ShutDownClusterResponse
-	(*CancelClusterShutdownRequest)(nil),   // 47: argon.v1.CancelClusterShutdownRequest
-	(*CancelClusterShutdownResponse)(nil),  // 48: argon.v1.CancelClusterShutdownResponse
-	(*RunBalanceRequest)(nil),              // 49: argon.v1.RunBalanceRequest
-	(*RunBalanceResponse)(nil),             // 50: argon.v1.RunBalanceResponse
-	(*CheckUpgradeRequest)(nil),            // 51: argon.v1.CheckUpgradeRequest
-	(*CheckUpgradeResponse)(nil),           // 52: argon.v1.CheckUpgradeResponse
-	(*SimulateRequest)(nil),                // 53: argon.v1.SimulateRequest
-	(*SimulateResponse)(nil),               // 54: argon.v1.SimulateResponse
-	(*GetSupportBundleRequest)(nil),        // 55: argon.v1.GetSupportBundleRequest
-	(*GetSupportBundleResponse)(nil),       // 56: argon.v1.GetSupportBundleResponse
-	(*SetConsoleCertificateRequest)(nil),   // 57: argon.v1.SetConsoleCertificateRequest
-	(*SetConsoleCertificateResponse)(nil),  // 58: argon.v1.SetConsoleCertificateResponse
-	(*CheckUpgradeResponse_Step)(nil),      // 59: argon.v1.CheckUpgradeResponse.Step
-	(*SimulateResponse_Summary)(nil),       // 60: argon.v1.SimulateResponse.Summary
-	(*SimulateResponse_Problem)(nil),       // 61: argon.v1.SimulateResponse.Problem
-	(*Settings)(nil),                       // 62: argon.v1.Settings
-	(*fieldmaskpb.FieldMask)(nil),          // 63: google.protobuf.FieldMask
-	(*Cluster)(nil),                        // 64: argon.v1.Cluster
-	(*timestamppb.Timestamp)(nil),          // 65: google.protobuf.Timestamp
-	(*Server)(nil),                         // 66: argon.v1.Server
-	(Role)(0),                              // 67: argon.v1.Role
-	(*ServerView)(nil),                     // 68: argon.v1.ServerView
-	(*Hint)(nil),                           // 69: argon.v1.Hint
-	(*Store)(nil),                          // 70: argon.v1.Store
-	(*durationpb.Duration)(nil),            // 71: google.protobuf.Duration
-	(*Token)(nil),                          // 72: argon.v1.Token
-	(*ClientCertificate)(nil),              // 73: argon.v1.ClientCertificate
-	(Balance)(0),                           // 74: argon.v1.Balance
-	(ShutdownPhase)(0),                     // 75: argon.v1.ShutdownPhase
-	(*ConsoleStatus)(nil),                  // 76: argon.v1.ConsoleStatus
+	(FindingLevel)(0),                      // 2: argon.v1.FindingLevel
+	(*CatalogUsage)(nil),                   // 3: argon.v1.CatalogUsage
+	(*SetClusterRequest)(nil),              // 4: argon.v1.SetClusterRequest
+	(*SetClusterResponse)(nil),             // 5: argon.v1.SetClusterResponse
+	(*HaStatus)(nil),                       // 6: argon.v1.HaStatus
+	(*PauseHaRequest)(nil),                 // 7: argon.v1.PauseHaRequest
+	(*PauseHaResponse)(nil),                // 8: argon.v1.PauseHaResponse
+	(*ResumeHaRequest)(nil),                // 9: argon.v1.ResumeHaRequest
+	(*ResumeHaResponse)(nil),               // 10: argon.v1.ResumeHaResponse
+	(*GetHaRequest)(nil),                   // 11: argon.v1.GetHaRequest
+	(*GetHaResponse)(nil),                  // 12: argon.v1.GetHaResponse
+	(*InitRequest)(nil),                    // 13: argon.v1.InitRequest
+	(*InitResponse)(nil),                   // 14: argon.v1.InitResponse
+	(*JoinRequest)(nil),                    // 15: argon.v1.JoinRequest
+	(*JoinResponse)(nil),                   // 16: argon.v1.JoinResponse
+	(*AdmitRequest)(nil),                   // 17: argon.v1.AdmitRequest
+	(*AdmitResponse)(nil),                  // 18: argon.v1.AdmitResponse
+	(*RenewCertificateRequest)(nil),        // 19: argon.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil),       // 20: argon.v1.RenewCertificateResponse
+	(*RotateCaRequest)(nil),                // 21: argon.v1.RotateCaRequest
+	(*RotateCaResponse)(nil),               // 22: argon.v1.RotateCaResponse
+	(*BackupClusterRequest)(nil),           // 23: argon.v1.BackupClusterRequest
+	(*BackupClusterResponse)(nil),          // 24: argon.v1.BackupClusterResponse
+	(*StatusRequest)(nil),                  // 25: argon.v1.StatusRequest
+	(*StatusResponse)(nil),                 // 26: argon.v1.StatusResponse
+	(*Survivability)(nil),                  // 27: argon.v1.Survivability
+	(*SpareCapacity)(nil),                  // 28: argon.v1.SpareCapacity
+	(*CreateTokenRequest)(nil),             // 29: argon.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),            // 30: argon.v1.CreateTokenResponse
+	(*ListTokensRequest)(nil),              // 31: argon.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),             // 32: argon.v1.ListTokensResponse
+	(*DeleteTokenRequest)(nil),             // 33: argon.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),            // 34: argon.v1.DeleteTokenResponse
+	(*IssueClientCertificateRequest)(nil),  // 35: argon.v1.IssueClientCertificateRequest
+	(*IssueClientCertificateResponse)(nil), // 36: argon.v1.IssueClientCertificateResponse
+	(*ListClientsRequest)(nil),             // 37: argon.v1.ListClientsRequest
+	(*ListClientsResponse)(nil),            // 38: argon.v1.ListClientsResponse
+	(*RevokeClientRequest)(nil),            // 39: argon.v1.RevokeClientRequest
+	(*RevokeClientResponse)(nil),           // 40: argon.v1.RevokeClientResponse
+	(*ShowBalanceRequest)(nil),             // 41: argon.v1.ShowBalanceRequest
+	(*ShowBalanceResponse)(nil),            // 42: argon.v1.ShowBalanceResponse
+	(*BalanceServer)(nil),                  // 43: argon.v1.BalanceServer
+	(*BalanceMove)(nil),                    // 44: argon.v1.BalanceMove
+	(*ShutdownProgress)(nil),               // 45: argon.v1.ShutdownProgress
+	(*ShutDownClusterRequest)(nil),         // 46: argon.v1.ShutDownClusterRequest
+	(*ShutDownClusterResponse)(nil),        // 47: argon.v1.ShutDownClusterResponse
+	(*CancelClusterShutdownRequest)(nil),   // 48: argon.v1.CancelClusterShutdownRequest
+	(*CancelClusterShutdownResponse)(nil),  // 49: argon.v1.CancelClusterShutdownResponse
+	(*RunBalanceRequest)(nil),              // 50: argon.v1.RunBalanceRequest
+	(*RunBalanceResponse)(nil),             // 51: argon.v1.RunBalanceResponse
+	(*CheckClusterRequest)(nil),            // 52: argon.v1.CheckClusterRequest
+	(*CheckClusterResponse)(nil),           // 53: argon.v1.CheckClusterResponse
+	(*Finding)(nil),                        // 54: argon.v1.Finding
+	(*CheckUpgradeRequest)(nil),            // 55: argon.v1.CheckUpgradeRequest
+	(*CheckUpgradeResponse)(nil),           // 56: argon.v1.CheckUpgradeResponse
+	(*SimulateRequest)(nil),                // 57: argon.v1.SimulateRequest
+	(*SimulateResponse)(nil),               // 58: argon.v1.SimulateResponse
+	(*GetSupportBundleRequest)(nil),        // 59: argon.v1.GetSupportBundleRequest
+	(*GetSupportBundleResponse)(nil),       // 60: argon.v1.GetSupportBundleResponse
+	(*SetConsoleCertificateRequest)(nil),   // 61: argon.v1.SetConsoleCertificateRequest
+	(*SetConsoleCertificateResponse)(nil),  // 62: argon.v1.SetConsoleCertificateResponse
+	(*CheckUpgradeResponse_Step)(nil),      // 63: argon.v1.CheckUpgradeResponse.Step
+	(*SimulateResponse_Summary)(nil),       // 64: argon.v1.SimulateResponse.Summary
+	(*SimulateResponse_Problem)(nil),       // 65: argon.v1.SimulateResponse.Problem
+	(*Settings)(nil),                       // 66: argon.v1.Settings
+	(*fieldmaskpb.FieldMask)(nil),          // 67: google.protobuf.FieldMask
+	(*Cluster)(nil),                        // 68: argon.v1.Cluster
+	(*timestamppb.Timestamp)(nil),          // 69: google.protobuf.Timestamp
+	(*Server)(nil),                         // 70: argon.v1.Server
+	(Role)(0),                              // 71: argon.v1.Role
+	(*ServerView)(nil),                     // 72: argon.v1.ServerView
+	(*Hint)(nil),                           // 73: argon.v1.Hint
+	(*Store)(nil),                          // 74: argon.v1.Store
+	(*durationpb.Duration)(nil),            // 75: google.protobuf.Duration
+	(*Token)(nil),                          // 76: argon.v1.Token
+	(*ClientCertificate)(nil),              // 77: argon.v1.ClientCertificate
+	(Balance)(0),                           // 78: argon.v1.Balance
+	(ShutdownPhase)(0),                     // 79: argon.v1.ShutdownPhase
+	(*ConsoleStatus)(nil),                  // 80: argon.v1.ConsoleStatus
 }
 var file_argon_v1_cluster_service_proto_depIdxs = []int32{
-	62, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
-	63, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
-	64, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
-	65, // 3: argon.v1.HaStatus.paused:type_name -> google.protobuf.Timestamp
-	5,  // 4: argon.v1.PauseHaResponse.status:type_name -> argon.v1.HaStatus
-	5,  // 5: argon.v1.ResumeHaResponse.status:type_name -> argon.v1.HaStatus
-	5,  // 6: argon.v1.GetHaResponse.status:type_name -> argon.v1.HaStatus
-	62, // 7: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
-	64, // 8: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
-	66, // 9: argon.v1.InitResponse.server:type_name -> argon.v1.Server
-	67, // 10: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
-	64, // 11: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
-	66, // 12: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
-	66, // 13: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
-	67, // 14: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
-	64, // 15: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
-	66, // 16: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
-	64, // 17: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
+	66, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
+	67, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
+	68, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
+	69, // 3: argon.v1.HaStatus.paused:type_name -> google.protobuf.Timestamp
+	6,  // 4: argon.v1.PauseHaResponse.status:type_name -> argon.v1.HaStatus
+	6,  // 5: argon.v1.ResumeHaResponse.status:type_name -> argon.v1.HaStatus
+	6,  // 6: argon.v1.GetHaResponse.status:type_name -> argon.v1.HaStatus
+	66, // 7: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
+	68, // 8: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
+	70, // 9: argon.v1.InitResponse.server:type_name -> argon.v1.Server
+	71, // 10: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
+	68, // 11: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
+	70, // 12: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
+	70, // 13: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
+	71, // 14: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
+	68, // 15: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
+	70, // 16: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
+	68, // 17: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
 	0,  // 18: argon.v1.StatusResponse.state:type_name -> argon.v1.ClusterState
-	64, // 19: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
-	66, // 20: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
-	68, // 21: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
-	2,  // 22: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogUsage
-	27, // 23: argon.v1.StatusResponse.spare_capacity:type_name -> argon.v1.SpareCapacity
-	26, // 24: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
-	44, // 25: argon.v1.StatusResponse.shutdown:type_name -> argon.v1.ShutdownProgress
-	69, // 26: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
-	70, // 27: argon.v1.StatusResponse.stores:type_name -> argon.v1.Store
+	68, // 19: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
+	70, // 20: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
+	72, // 21: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
+	3,  // 22: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogUsage
+	28, // 23: argon.v1.StatusResponse.spare_capacity:type_name -> argon.v1.SpareCapacity
+	27, // 24: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
+	45, // 25: argon.v1.StatusResponse.shutdown:type_name -> argon.v1.ShutdownProgress
+	73, // 26: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
+	74, // 27: argon.v1.StatusResponse.stores:type_name -> argon.v1.Store
 	1,  // 28: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
-	71, // 29: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	67, // 30: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
-	72, // 31: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
-	72, // 32: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
-	71, // 33: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
-	73, // 34: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
-	73, // 35: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
-	74, // 36: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
-	42, // 37: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
-	43, // 38: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	65, // 39: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
-	71, // 40: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
-	69, // 41: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
-	75, // 42: argon.v1.ShutdownProgress.phase:type_name -> argon.v1.ShutdownPhase
-	44, // 43: argon.v1.ShutDownClusterResponse.shutdown:type_name -> argon.v1.ShutdownProgress
-	43, // 44: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	59, // 45: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
-	69, // 46: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
-	60, // 47: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
-	60, // 48: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
-	61, // 49: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
-	61, // 50: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
-	76, // 51: argon.v1.SetConsoleCertificateResponse.console:type_name -> argon.v1.ConsoleStatus
-	12, // 52: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
-	14, // 53: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
-	16, // 54: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
-	18, // 55: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
-	20, // 56: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
-	24, // 57: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
-	28, // 58: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
-	30, // 59: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
-	32, // 60: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
-	34, // 61: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
-	36, // 62: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
-	38, // 63: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
-	3,  // 64: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
-	6,  // 65: argon.v1.ClusterService.PauseHa:input_type -> argon.v1.PauseHaRequest
-	8,  // 66: argon.v1.ClusterService.ResumeHa:input_type -> argon.v1.ResumeHaRequest
-	10, // 67: argon.v1.ClusterService.GetHa:input_type -> argon.v1.GetHaRequest
-	40, // 68: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
-	49, // 69: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
-	45, // 70: argon.v1.ClusterService.ShutDownCluster:input_type -> argon.v1.ShutDownClusterRequest
-	47, // 71: argon.v1.ClusterService.CancelClusterShutdown:input_type -> argon.v1.CancelClusterShutdownRequest
-	22, // 72: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
-	51, // 73: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
-	53, // 74: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
-	55, // 75: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
-	57, // 76: argon.v1.ClusterService.SetConsoleCertificate:input_type -> argon.v1.SetConsoleCertificateRequest
-	13, // 77: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
-	15, // 78: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
-	17, // 79: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
-	19, // 80: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
-	21, // 81: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
-	25, // 82: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
-	29, // 83: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
-	31, // 84: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
-	33, // 85: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
-	35, // 86: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
-	37, // 87: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
-	39, // 88: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
-	4,  // 89: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
-	7,  // 90: argon.v1.ClusterService.PauseHa:output_type -> argon.v1.PauseHaResponse
-	9,  // 91: argon.v1.ClusterService.ResumeHa:output_type -> argon.v1.ResumeHaResponse
-	11, // 92: argon.v1.ClusterService.GetHa:output_type -> argon.v1.GetHaResponse
-	41, // 93: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
-	50, // 94: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
-	46, // 95: argon.v1.ClusterService.ShutDownCluster:output_type -> argon.v1.ShutDownClusterResponse
-	48, // 96: argon.v1.ClusterService.CancelClusterShutdown:output_type -> argon.v1.CancelClusterShutdownResponse
-	23, // 97: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
-	52, // 98: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
-	54, // 99: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
-	56, // 100: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
-	58, // 101: argon.v1.ClusterService.SetConsoleCertificate:output_type -> argon.v1.SetConsoleCertificateResponse
-	77, // [77:102] is the sub-list for method output_type
-	52, // [52:77] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	75, // 29: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	71, // 30: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
+	76, // 31: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
+	76, // 32: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
+	75, // 33: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
+	77, // 34: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
+	77, // 35: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
+	78, // 36: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
+	43, // 37: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
+	44, // 38: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	69, // 39: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
+	75, // 40: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
+	73, // 41: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
+	79, // 42: argon.v1.ShutdownProgress.phase:type_name -> argon.v1.ShutdownPhase
+	45, // 43: argon.v1.ShutDownClusterResponse.shutdown:type_name -> argon.v1.ShutdownProgress
+	44, // 44: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
+	75, // 45: argon.v1.CheckClusterRequest.grace:type_name -> google.protobuf.Duration
+	54, // 46: argon.v1.CheckClusterResponse.findings:type_name -> argon.v1.Finding
+	2,  // 47: argon.v1.Finding.level:type_name -> argon.v1.FindingLevel
+	63, // 48: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
+	73, // 49: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
+	64, // 50: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
+	64, // 51: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
+	65, // 52: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
+	65, // 53: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
+	80, // 54: argon.v1.SetConsoleCertificateResponse.console:type_name -> argon.v1.ConsoleStatus
+	13, // 55: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
+	15, // 56: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
+	17, // 57: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
+	19, // 58: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
+	21, // 59: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
+	25, // 60: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
+	29, // 61: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
+	31, // 62: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
+	33, // 63: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
+	35, // 64: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
+	37, // 65: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
+	39, // 66: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
+	4,  // 67: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
+	7,  // 68: argon.v1.ClusterService.PauseHa:input_type -> argon.v1.PauseHaRequest
+	9,  // 69: argon.v1.ClusterService.ResumeHa:input_type -> argon.v1.ResumeHaRequest
+	11, // 70: argon.v1.ClusterService.GetHa:input_type -> argon.v1.GetHaRequest
+	41, // 71: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
+	50, // 72: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
+	46, // 73: argon.v1.ClusterService.ShutDownCluster:input_type -> argon.v1.ShutDownClusterRequest
+	48, // 74: argon.v1.ClusterService.CancelClusterShutdown:input_type -> argon.v1.CancelClusterShutdownRequest
+	23, // 75: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
+	55, // 76: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
+	52, // 77: argon.v1.ClusterService.CheckCluster:input_type -> argon.v1.CheckClusterRequest
+	57, // 78: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
+	59, // 79: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
+	61, // 80: argon.v1.ClusterService.SetConsoleCertificate:input_type -> argon.v1.SetConsoleCertificateRequest
+	14, // 81: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
+	16, // 82: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
+	18, // 83: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
+	20, // 84: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
+	22, // 85: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
+	26, // 86: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
+	30, // 87: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
+	32, // 88: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
+	34, // 89: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
+	36, // 90: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
+	38, // 91: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
+	40, // 92: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
+	5,  // 93: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
+	8,  // 94: argon.v1.ClusterService.PauseHa:output_type -> argon.v1.PauseHaResponse
+	10, // 95: argon.v1.ClusterService.ResumeHa:output_type -> argon.v1.ResumeHaResponse
+	12, // 96: argon.v1.ClusterService.GetHa:output_type -> argon.v1.GetHaResponse
+	42, // 97: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
+	51, // 98: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
+	47, // 99: argon.v1.ClusterService.ShutDownCluster:output_type -> argon.v1.ShutDownClusterResponse
+	49, // 100: argon.v1.ClusterService.CancelClusterShutdown:output_type -> argon.v1.CancelClusterShutdownResponse
+	24, // 101: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
+	56, // 102: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
+	53, // 103: argon.v1.ClusterService.CheckCluster:output_type -> argon.v1.CheckClusterResponse
+	58, // 104: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
+	60, // 105: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
+	62, // 106: argon.v1.ClusterService.SetConsoleCertificate:output_type -> argon.v1.SetConsoleCertificateResponse
+	81, // [81:107] is the sub-list for method output_type
+	55, // [55:81] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_service_proto_init() }
@@ -4487,8 +4741,8 @@ func file_argon_v1_cluster_service_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_service_proto_rawDesc), len(file_argon_v1_cluster_service_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   60,
+			NumEnums:      3,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

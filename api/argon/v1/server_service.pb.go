@@ -24,6 +24,66 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// HostResourceType is the type of a HostResource.
+type HostResourceType int32
+
+const (
+	HostResourceType_HOST_RESOURCE_TYPE_UNSPECIFIED HostResourceType = 0
+	// A replica of a volume.
+	HostResourceType_HOST_RESOURCE_TYPE_REPLICA HostResourceType = 1
+	// The process of a guest or a container.
+	HostResourceType_HOST_RESOURCE_TYPE_PROCESS HostResourceType = 2
+	// A share that is mounted on the server.
+	HostResourceType_HOST_RESOURCE_TYPE_MOUNT HostResourceType = 3
+	// The NBD socket of a volume, or the socket directory of a guest.
+	HostResourceType_HOST_RESOURCE_TYPE_SOCKET HostResourceType = 4
+)
+
+// Enum value maps for HostResourceType.
+var (
+	HostResourceType_name = map[int32]string{
+		0: "HOST_RESOURCE_TYPE_UNSPECIFIED",
+		1: "HOST_RESOURCE_TYPE_REPLICA",
+		2: "HOST_RESOURCE_TYPE_PROCESS",
+		3: "HOST_RESOURCE_TYPE_MOUNT",
+		4: "HOST_RESOURCE_TYPE_SOCKET",
+	}
+	HostResourceType_value = map[string]int32{
+		"HOST_RESOURCE_TYPE_UNSPECIFIED": 0,
+		"HOST_RESOURCE_TYPE_REPLICA":     1,
+		"HOST_RESOURCE_TYPE_PROCESS":     2,
+		"HOST_RESOURCE_TYPE_MOUNT":       3,
+		"HOST_RESOURCE_TYPE_SOCKET":      4,
+	}
+)
+
+func (x HostResourceType) Enum() *HostResourceType {
+	p := new(HostResourceType)
+	*p = x
+	return p
+}
+
+func (x HostResourceType) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HostResourceType) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_server_service_proto_enumTypes[0].Descriptor()
+}
+
+func (HostResourceType) Type() protoreflect.EnumType {
+	return &file_argon_v1_server_service_proto_enumTypes[0]
+}
+
+func (x HostResourceType) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HostResourceType.Descriptor instead.
+func (HostResourceType) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{0}
+}
+
 type AddDiskRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Server string                 `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
@@ -2375,6 +2435,149 @@ func (x *GetNicCountersResponse) GetSpoofedPackets() map[string]uint64 {
 	return nil
 }
 
+type GetHostResourcesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetHostResourcesRequest) Reset() {
+	*x = GetHostResourcesRequest{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetHostResourcesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetHostResourcesRequest) ProtoMessage() {}
+
+func (x *GetHostResourcesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetHostResourcesRequest.ProtoReflect.Descriptor instead.
+func (*GetHostResourcesRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{37}
+}
+
+type GetHostResourcesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Resources     []*HostResource        `protobuf:"bytes,1,rep,name=resources,proto3" json:"resources,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetHostResourcesResponse) Reset() {
+	*x = GetHostResourcesResponse{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetHostResourcesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetHostResourcesResponse) ProtoMessage() {}
+
+func (x *GetHostResourcesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetHostResourcesResponse.ProtoReflect.Descriptor instead.
+func (*GetHostResourcesResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *GetHostResourcesResponse) GetResources() []*HostResource {
+	if x != nil {
+		return x.Resources
+	}
+	return nil
+}
+
+// HostResource is a resource that a server holds for one workload or volume.
+type HostResource struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Type  HostResourceType       `protobuf:"varint,1,opt,name=type,proto3,enum=argon.v1.HostResourceType" json:"type,omitempty"`
+	// The ID of the machine, app instance or volume.
+	OwnerId string `protobuf:"bytes,2,opt,name=owner_id,json=ownerId,proto3" json:"owner_id,omitempty"`
+	// The ID of the replica, if the resource is a replica.
+	ReplicaId     uint32 `protobuf:"varint,3,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostResource) Reset() {
+	*x = HostResource{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostResource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostResource) ProtoMessage() {}
+
+func (x *HostResource) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostResource.ProtoReflect.Descriptor instead.
+func (*HostResource) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *HostResource) GetType() HostResourceType {
+	if x != nil {
+		return x.Type
+	}
+	return HostResourceType_HOST_RESOURCE_TYPE_UNSPECIFIED
+}
+
+func (x *HostResource) GetOwnerId() string {
+	if x != nil {
+		return x.OwnerId
+	}
+	return ""
+}
+
+func (x *HostResource) GetReplicaId() uint32 {
+	if x != nil {
+		return x.ReplicaId
+	}
+	return 0
+}
+
 var File_argon_v1_server_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_service_proto_rawDesc = "" +
@@ -2553,7 +2756,21 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x0fspoofed_packets\x18\x01 \x03(\v24.argon.v1.GetNicCountersResponse.SpoofedPacketsEntryR\x0espoofedPackets\x1aA\n" +
 	"\x13SpoofedPacketsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x012\xa1\f\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x19\n" +
+	"\x17GetHostResourcesRequest\"P\n" +
+	"\x18GetHostResourcesResponse\x124\n" +
+	"\tresources\x18\x01 \x03(\v2\x16.argon.v1.HostResourceR\tresources\"x\n" +
+	"\fHostResource\x12.\n" +
+	"\x04type\x18\x01 \x01(\x0e2\x1a.argon.v1.HostResourceTypeR\x04type\x12\x19\n" +
+	"\bowner_id\x18\x02 \x01(\tR\aownerId\x12\x1d\n" +
+	"\n" +
+	"replica_id\x18\x03 \x01(\rR\treplicaId*\xb3\x01\n" +
+	"\x10HostResourceType\x12\"\n" +
+	"\x1eHOST_RESOURCE_TYPE_UNSPECIFIED\x10\x00\x12\x1e\n" +
+	"\x1aHOST_RESOURCE_TYPE_REPLICA\x10\x01\x12\x1e\n" +
+	"\x1aHOST_RESOURCE_TYPE_PROCESS\x10\x02\x12\x1c\n" +
+	"\x18HOST_RESOURCE_TYPE_MOUNT\x10\x03\x12\x1d\n" +
+	"\x19HOST_RESOURCE_TYPE_SOCKET\x10\x042\x8e\r\n" +
 	"\rServerService\x12b\n" +
 	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\"\x16\x8a\xb5\x18\x12\n" +
 	"\x06server\x10\x01\x18\x01 \x018\x04@\x01\x12\\\n" +
@@ -2582,6 +2799,8 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\tFindRoute\x12\x1a.argon.v1.FindRouteRequest\x1a\x1b.argon.v1.FindRouteResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06server\x10\x01\x18\x018\x02@\x01\x12e\n" +
 	"\x0eGetNicCounters\x12\x1f.argon.v1.GetNicCountersRequest\x1a .argon.v1.GetNicCountersResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x01\x18\x03\x12k\n" +
+	"\x10GetHostResources\x12!.argon.v1.GetHostResourcesRequest\x1a\".argon.v1.GetHostResourcesResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06server\x10\x01\x18\x03\x12T\n" +
 	"\aAddDisk\x12\x18.argon.v1.AddDiskRequest\x1a\x19.argon.v1.AddDiskResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06server\x10\a\x18\x018\x02@\x04\x12T\n" +
@@ -2600,121 +2819,130 @@ func file_argon_v1_server_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_service_proto_rawDescData
 }
 
-var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_argon_v1_server_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_argon_v1_server_service_proto_goTypes = []any{
-	(*AddDiskRequest)(nil),           // 0: argon.v1.AddDiskRequest
-	(*AddDiskResponse)(nil),          // 1: argon.v1.AddDiskResponse
-	(*DiskLabel)(nil),                // 2: argon.v1.DiskLabel
-	(*FoundReplica)(nil),             // 3: argon.v1.FoundReplica
-	(*SetDiskRequest)(nil),           // 4: argon.v1.SetDiskRequest
-	(*SetDiskResponse)(nil),          // 5: argon.v1.SetDiskResponse
-	(*DiskView)(nil),                 // 6: argon.v1.DiskView
-	(*FindRouteRequest)(nil),         // 7: argon.v1.FindRouteRequest
-	(*FindRouteResponse)(nil),        // 8: argon.v1.FindRouteResponse
-	(*DiagnoseRequest)(nil),          // 9: argon.v1.DiagnoseRequest
-	(*DiagnoseResponse)(nil),         // 10: argon.v1.DiagnoseResponse
-	(*ServerView)(nil),               // 11: argon.v1.ServerView
-	(*ServerEndpoint)(nil),           // 12: argon.v1.ServerEndpoint
-	(*ReadLogRequest)(nil),           // 13: argon.v1.ReadLogRequest
-	(*ReadLogResponse)(nil),          // 14: argon.v1.ReadLogResponse
-	(*SetServerRequest)(nil),         // 15: argon.v1.SetServerRequest
-	(*SetServerRolesRequest)(nil),    // 16: argon.v1.SetServerRolesRequest
-	(*SetServerRolesResponse)(nil),   // 17: argon.v1.SetServerRolesResponse
-	(*SetServerResponse)(nil),        // 18: argon.v1.SetServerResponse
-	(*DiscoverServersRequest)(nil),   // 19: argon.v1.DiscoverServersRequest
-	(*DiscoverServersResponse)(nil),  // 20: argon.v1.DiscoverServersResponse
-	(*IntroduceRequest)(nil),         // 21: argon.v1.IntroduceRequest
-	(*IntroduceResponse)(nil),        // 22: argon.v1.IntroduceResponse
-	(*ListServersRequest)(nil),       // 23: argon.v1.ListServersRequest
-	(*ListServersResponse)(nil),      // 24: argon.v1.ListServersResponse
-	(*GetServerRequest)(nil),         // 25: argon.v1.GetServerRequest
-	(*GetServerResponse)(nil),        // 26: argon.v1.GetServerResponse
-	(*RemoveServerRequest)(nil),      // 27: argon.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),     // 28: argon.v1.RemoveServerResponse
-	(*ConfirmServerOffRequest)(nil),  // 29: argon.v1.ConfirmServerOffRequest
-	(*ConfirmServerOffResponse)(nil), // 30: argon.v1.ConfirmServerOffResponse
-	(*DrainServerRequest)(nil),       // 31: argon.v1.DrainServerRequest
-	(*DrainServerResponse)(nil),      // 32: argon.v1.DrainServerResponse
-	(*ActivateServerRequest)(nil),    // 33: argon.v1.ActivateServerRequest
-	(*ActivateServerResponse)(nil),   // 34: argon.v1.ActivateServerResponse
-	(*GetNicCountersRequest)(nil),    // 35: argon.v1.GetNicCountersRequest
-	(*GetNicCountersResponse)(nil),   // 36: argon.v1.GetNicCountersResponse
-	nil,                              // 37: argon.v1.SetServerRequest.LabelsEntry
-	nil,                              // 38: argon.v1.GetNicCountersResponse.SpoofedPacketsEntry
-	(*Hint)(nil),                     // 39: argon.v1.Hint
-	(*Disk)(nil),                     // 40: argon.v1.Disk
-	(*DiskUsage)(nil),                // 41: argon.v1.DiskUsage
-	(CephDiskPhase)(0),               // 42: argon.v1.CephDiskPhase
-	(*Server)(nil),                   // 43: argon.v1.Server
-	(*Resources)(nil),                // 44: argon.v1.Resources
-	(*Usage)(nil),                    // 45: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),    // 46: google.protobuf.Timestamp
-	(Role)(0),                        // 47: argon.v1.Role
+	(HostResourceType)(0),            // 0: argon.v1.HostResourceType
+	(*AddDiskRequest)(nil),           // 1: argon.v1.AddDiskRequest
+	(*AddDiskResponse)(nil),          // 2: argon.v1.AddDiskResponse
+	(*DiskLabel)(nil),                // 3: argon.v1.DiskLabel
+	(*FoundReplica)(nil),             // 4: argon.v1.FoundReplica
+	(*SetDiskRequest)(nil),           // 5: argon.v1.SetDiskRequest
+	(*SetDiskResponse)(nil),          // 6: argon.v1.SetDiskResponse
+	(*DiskView)(nil),                 // 7: argon.v1.DiskView
+	(*FindRouteRequest)(nil),         // 8: argon.v1.FindRouteRequest
+	(*FindRouteResponse)(nil),        // 9: argon.v1.FindRouteResponse
+	(*DiagnoseRequest)(nil),          // 10: argon.v1.DiagnoseRequest
+	(*DiagnoseResponse)(nil),         // 11: argon.v1.DiagnoseResponse
+	(*ServerView)(nil),               // 12: argon.v1.ServerView
+	(*ServerEndpoint)(nil),           // 13: argon.v1.ServerEndpoint
+	(*ReadLogRequest)(nil),           // 14: argon.v1.ReadLogRequest
+	(*ReadLogResponse)(nil),          // 15: argon.v1.ReadLogResponse
+	(*SetServerRequest)(nil),         // 16: argon.v1.SetServerRequest
+	(*SetServerRolesRequest)(nil),    // 17: argon.v1.SetServerRolesRequest
+	(*SetServerRolesResponse)(nil),   // 18: argon.v1.SetServerRolesResponse
+	(*SetServerResponse)(nil),        // 19: argon.v1.SetServerResponse
+	(*DiscoverServersRequest)(nil),   // 20: argon.v1.DiscoverServersRequest
+	(*DiscoverServersResponse)(nil),  // 21: argon.v1.DiscoverServersResponse
+	(*IntroduceRequest)(nil),         // 22: argon.v1.IntroduceRequest
+	(*IntroduceResponse)(nil),        // 23: argon.v1.IntroduceResponse
+	(*ListServersRequest)(nil),       // 24: argon.v1.ListServersRequest
+	(*ListServersResponse)(nil),      // 25: argon.v1.ListServersResponse
+	(*GetServerRequest)(nil),         // 26: argon.v1.GetServerRequest
+	(*GetServerResponse)(nil),        // 27: argon.v1.GetServerResponse
+	(*RemoveServerRequest)(nil),      // 28: argon.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),     // 29: argon.v1.RemoveServerResponse
+	(*ConfirmServerOffRequest)(nil),  // 30: argon.v1.ConfirmServerOffRequest
+	(*ConfirmServerOffResponse)(nil), // 31: argon.v1.ConfirmServerOffResponse
+	(*DrainServerRequest)(nil),       // 32: argon.v1.DrainServerRequest
+	(*DrainServerResponse)(nil),      // 33: argon.v1.DrainServerResponse
+	(*ActivateServerRequest)(nil),    // 34: argon.v1.ActivateServerRequest
+	(*ActivateServerResponse)(nil),   // 35: argon.v1.ActivateServerResponse
+	(*GetNicCountersRequest)(nil),    // 36: argon.v1.GetNicCountersRequest
+	(*GetNicCountersResponse)(nil),   // 37: argon.v1.GetNicCountersResponse
+	(*GetHostResourcesRequest)(nil),  // 38: argon.v1.GetHostResourcesRequest
+	(*GetHostResourcesResponse)(nil), // 39: argon.v1.GetHostResourcesResponse
+	(*HostResource)(nil),             // 40: argon.v1.HostResource
+	nil,                              // 41: argon.v1.SetServerRequest.LabelsEntry
+	nil,                              // 42: argon.v1.GetNicCountersResponse.SpoofedPacketsEntry
+	(*Hint)(nil),                     // 43: argon.v1.Hint
+	(*Disk)(nil),                     // 44: argon.v1.Disk
+	(*DiskUsage)(nil),                // 45: argon.v1.DiskUsage
+	(CephDiskPhase)(0),               // 46: argon.v1.CephDiskPhase
+	(*Server)(nil),                   // 47: argon.v1.Server
+	(*Resources)(nil),                // 48: argon.v1.Resources
+	(*Usage)(nil),                    // 49: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),    // 50: google.protobuf.Timestamp
+	(Role)(0),                        // 51: argon.v1.Role
 }
 var file_argon_v1_server_service_proto_depIdxs = []int32{
-	2,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
-	3,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica
-	39, // 2: argon.v1.AddDiskResponse.hints:type_name -> argon.v1.Hint
-	11, // 3: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
-	40, // 4: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
-	41, // 5: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
-	42, // 6: argon.v1.DiskView.phase:type_name -> argon.v1.CephDiskPhase
-	43, // 7: argon.v1.ServerView.server:type_name -> argon.v1.Server
-	44, // 8: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
-	45, // 9: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
-	6,  // 10: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
-	39, // 11: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
-	46, // 12: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
-	37, // 13: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
-	47, // 14: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
-	11, // 15: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
-	11, // 16: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
-	12, // 17: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
-	12, // 18: argon.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
-	12, // 19: argon.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
-	12, // 20: argon.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
-	11, // 21: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
-	11, // 22: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
-	11, // 23: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
-	11, // 24: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
-	38, // 25: argon.v1.GetNicCountersResponse.spoofed_packets:type_name -> argon.v1.GetNicCountersResponse.SpoofedPacketsEntry
-	23, // 26: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
-	25, // 27: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
-	27, // 28: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
-	29, // 29: argon.v1.ServerService.ConfirmServerOff:input_type -> argon.v1.ConfirmServerOffRequest
-	31, // 30: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
-	33, // 31: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
-	15, // 32: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
-	16, // 33: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
-	19, // 34: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
-	21, // 35: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
-	13, // 36: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
-	9,  // 37: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
-	7,  // 38: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
-	35, // 39: argon.v1.ServerService.GetNicCounters:input_type -> argon.v1.GetNicCountersRequest
-	0,  // 40: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
-	4,  // 41: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
-	24, // 42: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
-	26, // 43: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
-	28, // 44: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
-	30, // 45: argon.v1.ServerService.ConfirmServerOff:output_type -> argon.v1.ConfirmServerOffResponse
-	32, // 46: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
-	34, // 47: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
-	18, // 48: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
-	17, // 49: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
-	20, // 50: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
-	22, // 51: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
-	14, // 52: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
-	10, // 53: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
-	8,  // 54: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
-	36, // 55: argon.v1.ServerService.GetNicCounters:output_type -> argon.v1.GetNicCountersResponse
-	1,  // 56: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
-	5,  // 57: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
-	42, // [42:58] is the sub-list for method output_type
-	26, // [26:42] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	3,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
+	4,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica
+	43, // 2: argon.v1.AddDiskResponse.hints:type_name -> argon.v1.Hint
+	12, // 3: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
+	44, // 4: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
+	45, // 5: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
+	46, // 6: argon.v1.DiskView.phase:type_name -> argon.v1.CephDiskPhase
+	47, // 7: argon.v1.ServerView.server:type_name -> argon.v1.Server
+	48, // 8: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
+	49, // 9: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
+	7,  // 10: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
+	43, // 11: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
+	50, // 12: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
+	41, // 13: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
+	51, // 14: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
+	12, // 15: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
+	12, // 16: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
+	13, // 17: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
+	13, // 18: argon.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
+	13, // 19: argon.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
+	13, // 20: argon.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
+	12, // 21: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
+	12, // 22: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
+	12, // 23: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
+	12, // 24: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
+	42, // 25: argon.v1.GetNicCountersResponse.spoofed_packets:type_name -> argon.v1.GetNicCountersResponse.SpoofedPacketsEntry
+	40, // 26: argon.v1.GetHostResourcesResponse.resources:type_name -> argon.v1.HostResource
+	0,  // 27: argon.v1.HostResource.type:type_name -> argon.v1.HostResourceType
+	24, // 28: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
+	26, // 29: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
+	28, // 30: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
+	30, // 31: argon.v1.ServerService.ConfirmServerOff:input_type -> argon.v1.ConfirmServerOffRequest
+	32, // 32: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
+	34, // 33: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
+	16, // 34: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
+	17, // 35: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
+	20, // 36: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
+	22, // 37: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
+	14, // 38: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
+	10, // 39: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
+	8,  // 40: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
+	36, // 41: argon.v1.ServerService.GetNicCounters:input_type -> argon.v1.GetNicCountersRequest
+	38, // 42: argon.v1.ServerService.GetHostResources:input_type -> argon.v1.GetHostResourcesRequest
+	1,  // 43: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
+	5,  // 44: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
+	25, // 45: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
+	27, // 46: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
+	29, // 47: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
+	31, // 48: argon.v1.ServerService.ConfirmServerOff:output_type -> argon.v1.ConfirmServerOffResponse
+	33, // 49: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
+	35, // 50: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
+	19, // 51: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
+	18, // 52: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
+	21, // 53: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
+	23, // 54: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
+	15, // 55: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
+	11, // 56: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
+	9,  // 57: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
+	37, // 58: argon.v1.ServerService.GetNicCounters:output_type -> argon.v1.GetNicCountersResponse
+	39, // 59: argon.v1.ServerService.GetHostResources:output_type -> argon.v1.GetHostResourcesResponse
+	2,  // 60: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
+	6,  // 61: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
+	45, // [45:62] is the sub-list for method output_type
+	28, // [28:45] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_service_proto_init() }
@@ -2733,13 +2961,14 @@ func file_argon_v1_server_service_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_service_proto_rawDesc), len(file_argon_v1_server_service_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   39,
+			NumEnums:      1,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_argon_v1_server_service_proto_goTypes,
 		DependencyIndexes: file_argon_v1_server_service_proto_depIdxs,
+		EnumInfos:         file_argon_v1_server_service_proto_enumTypes,
 		MessageInfos:      file_argon_v1_server_service_proto_msgTypes,
 	}.Build()
 	File_argon_v1_server_service_proto = out.File

@@ -5,6 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
@@ -104,6 +108,43 @@ func (v *Volumes) cleanupFunc(ctx context.Context, path string, volumeMetrics *m
 		// it.
 		if !v.shuttingDown() {
 			v.sockets.drop(context.WithoutCancel(ctx), path)
+		}
+	}
+}
+
+// Sockets returns the IDs of the volumes that have a socket on this server.
+func (v *Volumes) Sockets() (ids []string) {
+	dir, suffix := filepath.Split(v.socket(""))
+	entries, _ := os.ReadDir(dir) // A missing directory has no sockets.
+	for _, e := range entries {
+		if id, ok := strings.CutSuffix(e.Name(), suffix); ok {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// ReleaseSockets removes each socket that an earlier daemon has left, once neither its volume nor a
+// machine with that volume is in the view. It returns when no such socket is left or ctx is done.
+func (v *Volumes) ReleaseSockets(ctx context.Context, view *catalog.View) error {
+	inherited := v.Sockets()
+	for {
+		changed := view.ChangedAmong(catalog.KindVolume, catalog.KindMachine)
+		var needed []string
+		for _, id := range inherited {
+			if st := view.State(); st.Volumes.Has(id) || len(slices.Collect(st.MachinesOf(id))) > 0 {
+				needed = append(needed, id)
+			} else {
+				v.sockets.drop(ctx, v.socket(id))
+			}
+		}
+		if inherited = needed; len(inherited) == 0 {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
 		}
 	}
 }

@@ -73,7 +73,7 @@ network for machines. Other servers can then join.`,
 func NewCommand(sess *session.Session) *cobra.Command {
 	return command.Group("cluster", "Manage cluster settings, backups and recovery", "  argon cluster show\n  argon cluster set --scrub-interval 24h",
 		showCommand(sess), setCommand(sess), haCommand(sess), rotateCommand(sess), backupCommand(sess), restoreCommand(sess),
-		recoverCommand(sess), rejoinCommand(sess), shutdownCommand(sess))
+		recoverCommand(sess), rejoinCommand(sess), shutdownCommand(sess), checkCommand(sess))
 }
 
 func showCommand(sess *session.Session) *cobra.Command {

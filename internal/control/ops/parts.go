@@ -91,6 +91,8 @@ type Parts struct {
 	AddressInUse func(context.Context, netip.Addr) bool
 	// SpoofedPackets returns this host's anti-spoofing counters by tap device. The field may be nil.
 	SpoofedPackets func() (map[string]uint64, error)
+	// HostResources lists the resources that this server holds for workloads and volumes.
+	HostResources func(context.Context) ([]*argonv1.HostResource, error)
 	// Route returns the source address and the device that this host uses to reach an address.
 	Route func(to netip.Addr) (source netip.Addr, device string, err error)
 	Now   func() time.Time

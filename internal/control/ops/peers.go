@@ -44,6 +44,7 @@ type ServerPeer interface {
 	Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest) (PeerResponses[argonv1.DiagnoseResponse], error)
 	AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error)
 	SetServer(ctx context.Context, req *argonv1.SetServerRequest) (*argonv1.SetServerResponse, error)
+	GetHostResources(context.Context, *argonv1.GetHostResourcesRequest) (*argonv1.GetHostResourcesResponse, error)
 	GetNicCounters(ctx context.Context, req *argonv1.GetNicCountersRequest) (*argonv1.GetNicCountersResponse, error)
 	FindRoute(ctx context.Context, req *argonv1.FindRouteRequest) (*argonv1.FindRouteResponse, error)
 }

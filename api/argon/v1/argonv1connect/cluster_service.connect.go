@@ -94,6 +94,9 @@ const (
 	// ClusterServiceCheckUpgradeProcedure is the fully-qualified name of the ClusterService's
 	// CheckUpgrade RPC.
 	ClusterServiceCheckUpgradeProcedure = "/argon.v1.ClusterService/CheckUpgrade"
+	// ClusterServiceCheckClusterProcedure is the fully-qualified name of the ClusterService's
+	// CheckCluster RPC.
+	ClusterServiceCheckClusterProcedure = "/argon.v1.ClusterService/CheckCluster"
 	// ClusterServiceSimulateProcedure is the fully-qualified name of the ClusterService's Simulate RPC.
 	ClusterServiceSimulateProcedure = "/argon.v1.ClusterService/Simulate"
 	// ClusterServiceGetSupportBundleProcedure is the fully-qualified name of the ClusterService's
@@ -157,6 +160,9 @@ type ClusterServiceClient interface {
 	// Reports whether the next server can be upgraded now, and in which order to upgrade servers.
 	// Like Status, it also answers without a quorum.
 	CheckUpgrade(context.Context, *connect.Request[v1.CheckUpgradeRequest]) (*connect.Response[v1.CheckUpgradeResponse], error)
+	// Checks the catalog and the live servers for broken invariants, such as invalid records, dangling
+	// references and leaked resources. It changes nothing.
+	CheckCluster(context.Context, *connect.Request[v1.CheckClusterRequest]) (*connect.Response[v1.CheckClusterResponse], error)
 	// Predicts the effect of losing or adding servers. It changes nothing. A server runs one
 	// simulation at a time, and aborts a simulation after one minute.
 	Simulate(context.Context, *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error)
@@ -310,6 +316,12 @@ func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(clusterServiceMethods.ByName("CheckUpgrade")),
 			connect.WithClientOptions(opts...),
 		),
+		checkCluster: connect.NewClient[v1.CheckClusterRequest, v1.CheckClusterResponse](
+			httpClient,
+			baseURL+ClusterServiceCheckClusterProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("CheckCluster")),
+			connect.WithClientOptions(opts...),
+		),
 		simulate: connect.NewClient[v1.SimulateRequest, v1.SimulateResponse](
 			httpClient,
 			baseURL+ClusterServiceSimulateProcedure,
@@ -355,6 +367,7 @@ type clusterServiceClient struct {
 	cancelClusterShutdown  *connect.Client[v1.CancelClusterShutdownRequest, v1.CancelClusterShutdownResponse]
 	backupCluster          *connect.Client[v1.BackupClusterRequest, v1.BackupClusterResponse]
 	checkUpgrade           *connect.Client[v1.CheckUpgradeRequest, v1.CheckUpgradeResponse]
+	checkCluster           *connect.Client[v1.CheckClusterRequest, v1.CheckClusterResponse]
 	simulate               *connect.Client[v1.SimulateRequest, v1.SimulateResponse]
 	getSupportBundle       *connect.Client[v1.GetSupportBundleRequest, v1.GetSupportBundleResponse]
 	setConsoleCertificate  *connect.Client[v1.SetConsoleCertificateRequest, v1.SetConsoleCertificateResponse]
@@ -470,6 +483,11 @@ func (c *clusterServiceClient) CheckUpgrade(ctx context.Context, req *connect.Re
 	return c.checkUpgrade.CallUnary(ctx, req)
 }
 
+// CheckCluster calls argon.v1.ClusterService.CheckCluster.
+func (c *clusterServiceClient) CheckCluster(ctx context.Context, req *connect.Request[v1.CheckClusterRequest]) (*connect.Response[v1.CheckClusterResponse], error) {
+	return c.checkCluster.CallUnary(ctx, req)
+}
+
 // Simulate calls argon.v1.ClusterService.Simulate.
 func (c *clusterServiceClient) Simulate(ctx context.Context, req *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error) {
 	return c.simulate.CallUnary(ctx, req)
@@ -538,6 +556,9 @@ type ClusterServiceHandler interface {
 	// Reports whether the next server can be upgraded now, and in which order to upgrade servers.
 	// Like Status, it also answers without a quorum.
 	CheckUpgrade(context.Context, *connect.Request[v1.CheckUpgradeRequest]) (*connect.Response[v1.CheckUpgradeResponse], error)
+	// Checks the catalog and the live servers for broken invariants, such as invalid records, dangling
+	// references and leaked resources. It changes nothing.
+	CheckCluster(context.Context, *connect.Request[v1.CheckClusterRequest]) (*connect.Response[v1.CheckClusterResponse], error)
 	// Predicts the effect of losing or adding servers. It changes nothing. A server runs one
 	// simulation at a time, and aborts a simulation after one minute.
 	Simulate(context.Context, *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error)
@@ -687,6 +708,12 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 		connect.WithSchema(clusterServiceMethods.ByName("CheckUpgrade")),
 		connect.WithHandlerOptions(opts...),
 	)
+	clusterServiceCheckClusterHandler := connect.NewUnaryHandler(
+		ClusterServiceCheckClusterProcedure,
+		svc.CheckCluster,
+		connect.WithSchema(clusterServiceMethods.ByName("CheckCluster")),
+		connect.WithHandlerOptions(opts...),
+	)
 	clusterServiceSimulateHandler := connect.NewUnaryHandler(
 		ClusterServiceSimulateProcedure,
 		svc.Simulate,
@@ -751,6 +778,8 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 			clusterServiceBackupClusterHandler.ServeHTTP(w, r)
 		case ClusterServiceCheckUpgradeProcedure:
 			clusterServiceCheckUpgradeHandler.ServeHTTP(w, r)
+		case ClusterServiceCheckClusterProcedure:
+			clusterServiceCheckClusterHandler.ServeHTTP(w, r)
 		case ClusterServiceSimulateProcedure:
 			clusterServiceSimulateHandler.ServeHTTP(w, r)
 		case ClusterServiceGetSupportBundleProcedure:
@@ -852,6 +881,10 @@ func (UnimplementedClusterServiceHandler) BackupCluster(context.Context, *connec
 
 func (UnimplementedClusterServiceHandler) CheckUpgrade(context.Context, *connect.Request[v1.CheckUpgradeRequest]) (*connect.Response[v1.CheckUpgradeResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.CheckUpgrade is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) CheckCluster(context.Context, *connect.Request[v1.CheckClusterRequest]) (*connect.Response[v1.CheckClusterResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.CheckCluster is not implemented"))
 }
 
 func (UnimplementedClusterServiceHandler) Simulate(context.Context, *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error) {

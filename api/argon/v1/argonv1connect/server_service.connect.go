@@ -71,6 +71,9 @@ const (
 	// ServerServiceGetNicCountersProcedure is the fully-qualified name of the ServerService's
 	// GetNicCounters RPC.
 	ServerServiceGetNicCountersProcedure = "/argon.v1.ServerService/GetNicCounters"
+	// ServerServiceGetHostResourcesProcedure is the fully-qualified name of the ServerService's
+	// GetHostResources RPC.
+	ServerServiceGetHostResourcesProcedure = "/argon.v1.ServerService/GetHostResources"
 	// ServerServiceAddDiskProcedure is the fully-qualified name of the ServerService's AddDisk RPC.
 	ServerServiceAddDiskProcedure = "/argon.v1.ServerService/AddDisk"
 	// ServerServiceSetDiskProcedure is the fully-qualified name of the ServerService's SetDisk RPC.
@@ -113,6 +116,9 @@ type ServerServiceClient interface {
 	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
 	// Returns the anti-spoofing counters of the NICs on the server that receives the request.
 	GetNicCounters(context.Context, *connect.Request[v1.GetNicCountersRequest]) (*connect.Response[v1.GetNicCountersResponse], error)
+	// Lists the replicas, processes, mounts and sockets that the receiving server holds for workloads
+	// and volumes.
+	GetHostResources(context.Context, *connect.Request[v1.GetHostResourcesRequest]) (*connect.Response[v1.GetHostResourcesResponse], error)
 	// Adds a disk to a server. The path may be an empty device, an empty directory, or a disk that this
 	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
 	// are adopted.
@@ -217,6 +223,12 @@ func NewServerServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(serverServiceMethods.ByName("GetNicCounters")),
 			connect.WithClientOptions(opts...),
 		),
+		getHostResources: connect.NewClient[v1.GetHostResourcesRequest, v1.GetHostResourcesResponse](
+			httpClient,
+			baseURL+ServerServiceGetHostResourcesProcedure,
+			connect.WithSchema(serverServiceMethods.ByName("GetHostResources")),
+			connect.WithClientOptions(opts...),
+		),
 		addDisk: connect.NewClient[v1.AddDiskRequest, v1.AddDiskResponse](
 			httpClient,
 			baseURL+ServerServiceAddDiskProcedure,
@@ -248,6 +260,7 @@ type serverServiceClient struct {
 	diagnose         *connect.Client[v1.DiagnoseRequest, v1.DiagnoseResponse]
 	findRoute        *connect.Client[v1.FindRouteRequest, v1.FindRouteResponse]
 	getNicCounters   *connect.Client[v1.GetNicCountersRequest, v1.GetNicCountersResponse]
+	getHostResources *connect.Client[v1.GetHostResourcesRequest, v1.GetHostResourcesResponse]
 	addDisk          *connect.Client[v1.AddDiskRequest, v1.AddDiskResponse]
 	setDisk          *connect.Client[v1.SetDiskRequest, v1.SetDiskResponse]
 }
@@ -322,6 +335,11 @@ func (c *serverServiceClient) GetNicCounters(ctx context.Context, req *connect.R
 	return c.getNicCounters.CallUnary(ctx, req)
 }
 
+// GetHostResources calls argon.v1.ServerService.GetHostResources.
+func (c *serverServiceClient) GetHostResources(ctx context.Context, req *connect.Request[v1.GetHostResourcesRequest]) (*connect.Response[v1.GetHostResourcesResponse], error) {
+	return c.getHostResources.CallUnary(ctx, req)
+}
+
 // AddDisk calls argon.v1.ServerService.AddDisk.
 func (c *serverServiceClient) AddDisk(ctx context.Context, req *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error) {
 	return c.addDisk.CallUnary(ctx, req)
@@ -368,6 +386,9 @@ type ServerServiceHandler interface {
 	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
 	// Returns the anti-spoofing counters of the NICs on the server that receives the request.
 	GetNicCounters(context.Context, *connect.Request[v1.GetNicCountersRequest]) (*connect.Response[v1.GetNicCountersResponse], error)
+	// Lists the replicas, processes, mounts and sockets that the receiving server holds for workloads
+	// and volumes.
+	GetHostResources(context.Context, *connect.Request[v1.GetHostResourcesRequest]) (*connect.Response[v1.GetHostResourcesResponse], error)
 	// Adds a disk to a server. The path may be an empty device, an empty directory, or a disk that this
 	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
 	// are adopted.
@@ -468,6 +489,12 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(serverServiceMethods.ByName("GetNicCounters")),
 		connect.WithHandlerOptions(opts...),
 	)
+	serverServiceGetHostResourcesHandler := connect.NewUnaryHandler(
+		ServerServiceGetHostResourcesProcedure,
+		svc.GetHostResources,
+		connect.WithSchema(serverServiceMethods.ByName("GetHostResources")),
+		connect.WithHandlerOptions(opts...),
+	)
 	serverServiceAddDiskHandler := connect.NewUnaryHandler(
 		ServerServiceAddDiskProcedure,
 		svc.AddDisk,
@@ -510,6 +537,8 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 			serverServiceFindRouteHandler.ServeHTTP(w, r)
 		case ServerServiceGetNicCountersProcedure:
 			serverServiceGetNicCountersHandler.ServeHTTP(w, r)
+		case ServerServiceGetHostResourcesProcedure:
+			serverServiceGetHostResourcesHandler.ServeHTTP(w, r)
 		case ServerServiceAddDiskProcedure:
 			serverServiceAddDiskHandler.ServeHTTP(w, r)
 		case ServerServiceSetDiskProcedure:
@@ -577,6 +606,10 @@ func (UnimplementedServerServiceHandler) FindRoute(context.Context, *connect.Req
 
 func (UnimplementedServerServiceHandler) GetNicCounters(context.Context, *connect.Request[v1.GetNicCountersRequest]) (*connect.Response[v1.GetNicCountersResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.GetNicCounters is not implemented"))
+}
+
+func (UnimplementedServerServiceHandler) GetHostResources(context.Context, *connect.Request[v1.GetHostResourcesRequest]) (*connect.Response[v1.GetHostResourcesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.GetHostResources is not implemented"))
 }
 
 func (UnimplementedServerServiceHandler) AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error) {

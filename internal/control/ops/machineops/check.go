@@ -138,7 +138,7 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 				return ops.Errorf(ops.ReasonInUse, "%s: port %s is used by server %s for %s: publish another port", is, word, s.GetMeta().GetName(), what)
 			}
 		}
-		if owner := otherPublisher(st, machine, p); owner != "" {
+		if owner := OtherPublisher(st, machine, p); owner != "" {
 			return ops.Errorf(ops.ReasonInUse, "%s: port %s is already published by %s: choose another port", is, word, owner)
 		}
 	}
@@ -171,9 +171,9 @@ func reservedPortUse(s *argonv1.Server, p *argonv1.PublishedPort) string {
 	return ""
 }
 
-// otherPublisher describes the owner of a published port. It returns "" if the port is free or belongs
+// OtherPublisher describes the owner of a published port. It returns "" if the port is free or belongs
 // to the named workload. An app keeps its ports while it has no instance.
-func otherPublisher(st *catalog.State, name string, p *argonv1.PublishedPort) string {
+func OtherPublisher(st *catalog.State, name string, p *argonv1.PublishedPort) string {
 	const hidden = "another project"
 	for m := range st.MachinesAt(p.GetClusterPort()) {
 		switch {

@@ -1,0 +1,27 @@
+package rpc
+
+import (
+	"context"
+
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/invariant"
+)
+
+func (a *API) invariants() (invariant.Service, error) {
+	p, err := a.parts()
+	return invariant.Service{Parts: p}, err
+}
+
+func (h clusterHandler) CheckCluster(
+	ctx context.Context, req *connect.Request[argonv1.CheckClusterRequest],
+) (*connect.Response[argonv1.CheckClusterResponse], error) {
+	return unary(ctx, req, h.api.invariants, invariant.Service.CheckCluster)
+}
+
+func (h serverHandler) GetHostResources(
+	ctx context.Context, req *connect.Request[argonv1.GetHostResourcesRequest],
+) (*connect.Response[argonv1.GetHostResourcesResponse], error) {
+	return unary(ctx, req, h.api.invariants, invariant.Service.GetHostResources)
+}
