@@ -196,6 +196,12 @@ SEED ?= 0
 soak: needs-ci ## Inject faults into five servers under volume I/O for MINUTES (needs root; SEED=N repeats a run)
 	go test -timeout 0 ./test/soak -run TestSoak -v -minutes $(or $(MINUTES),10) -seed $(SEED)
 
+OPS ?= 10000
+
+.PHONY: random
+random: ## Send OPS random API calls to simulated servers and check the invariants (SEED=N repeats a run)
+	$(GO) test -count 1 -timeout 0 ./test/random -run '^TestRandom$$' -v -ops $(OPS) -seed $(SEED)
+
 FUZZTIME ?= 30s
 
 .PHONY: fuzz

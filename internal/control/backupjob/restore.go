@@ -10,7 +10,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -46,8 +45,8 @@ type restoreJob struct {
 	*job
 	options *argonv1.RestoreOptions
 	entries []*restorer
-	// shared serializes the creation of objects that several entries may need.
-	shared sync.Mutex
+	// shared serializes the creation of objects that several entries may need. It holds one token.
+	shared chan struct{}
 }
 
 // restorer restores one backup.
@@ -81,7 +80,7 @@ func (j *job) restoreEntries(ctx context.Context, created func(*restoreJob) erro
 	if session, err := j.repo.Begin(ctx, j.spec.GetMeta().GetName()); err == nil {
 		defer j.closeSession(session)
 	}
-	r := &restoreJob{job: j, options: j.spec.GetOptions()}
+	r := &restoreJob{job: j, options: j.spec.GetOptions(), shared: make(chan struct{}, 1)}
 	for i, e := range j.spec.GetEntries() {
 		to := proto.CloneOf(cmp.Or(j.spec.GetSubject(), e.GetSubject()))
 		if j.isDrill() {

@@ -29,8 +29,8 @@ import (
 const kindAppImage = "app image"
 
 func (r *restorer) createDependencies(ctx context.Context) error {
-	r.shared.Lock()
-	defer r.shared.Unlock()
+	r.shared <- struct{}{}
+	defer func() { <-r.shared }()
 	r.names = map[ops.Resource]string{}
 	if err := r.createProject(ctx); err != nil {
 		return err
