@@ -170,7 +170,7 @@ func (c *Cluster) For(t testing.TB) *Cluster { return &Cluster{Cluster: c.Cluste
 func (c *Cluster) down() {
 	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
-	c.checkNoMissedWork()
+	c.check()
 	if c.T.Failed() {
 		c.logDiagnostics(ctx)
 	}

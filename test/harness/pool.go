@@ -82,6 +82,7 @@ func (p *Pool) take(network Network) *devcluster.Cluster {
 }
 
 func (p *Pool) release(c *Cluster, network Network) {
+	c.check()
 	if c.T.Failed() {
 		c.down()
 		return
@@ -93,7 +94,7 @@ func (p *Pool) release(c *Cluster, network Network) {
 		c.down()
 		return
 	}
-	c.checkNoMissedWork()
+	c.check() // The reset has removed all objects, so their remaining resources are leaks.
 	if c.T.Failed() {
 		c.down()
 		return

@@ -1,0 +1,69 @@
+package harness
+
+import (
+	"context"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/control/invariant"
+)
+
+const (
+	// checkTimeout limits the wait for a server that can check the cluster.
+	checkTimeout = 4 * time.Second
+	// checkGrace is how long a violation must persist to fail a test. It exceeds the default stop
+	// timeout of a machine.
+	checkGrace = 2 * time.Minute
+)
+
+// check runs the checks that follow every successful test. It skips the invariants if the test has
+// left the cluster without quorum.
+func (c *Cluster) check() {
+	if c.T.Failed() {
+		return
+	}
+	c.checkNoMissedWork()
+	violations, err := c.violations(0)
+	if len(violations) > 0 {
+		violations, err = c.violations(checkGrace)
+	}
+	if err != nil {
+		c.T.Logf("invariants not checked: %v", err)
+	}
+	for _, f := range violations {
+		c.T.Errorf("cluster check: %s", invariant.Format(f))
+	}
+}
+
+// violations asks all servers at once, because some may be paused or partitioned, and returns the
+// first answer.
+func (c *Cluster) violations(grace time.Duration) ([]*argonv1.Finding, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), grace+checkTimeout)
+	defer cancel()
+	answers := make(chan []*argonv1.Finding, len(c.Servers()))
+	var calls errgroup.Group
+	for _, s := range c.Servers() {
+		calls.Go(func() error {
+			api, err := s.Client()
+			if err != nil {
+				return err
+			}
+			defer api.Close()
+			req := &argonv1.CheckClusterRequest{Grace: durationpb.New(grace)}
+			res, err := client.Call(ctx, api.Cluster.CheckCluster, req)
+			if err == nil {
+				answers <- res.GetFindings()
+				cancel()
+			}
+			return err
+		})
+	}
+	if err := calls.Wait(); len(answers) == 0 {
+		return nil, err
+	}
+	return invariant.Violations(<-answers), nil
+}
