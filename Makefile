@@ -142,7 +142,7 @@ SLOW_PACKAGES = $$(grep -rlE --include '*_test.go' --exclude-dir e2e '^func ($(S
 
 .PHONY: test
 test: needs-test build $(GUEST) ## Run unit tests, 100 simulation seeds and the main end-to-end tests
-	$(GO) test $(UNIT) -skip '^(TestSoak|$(SLOW))$$' $(PACKAGES) | $(REPORT)
+	$(GO) test $(UNIT) -skip '^(TestSoak.*|$(SLOW))$$' $(PACKAGES) | $(REPORT)
 	$(E2E) -parallel 3 -timeout 20m -tier quick | $(REPORT)
 
 .PHONY: test-slow
@@ -194,7 +194,7 @@ SEED ?= 0
 
 .PHONY: soak
 soak: needs-ci ## Inject faults into five servers under volume I/O for MINUTES (needs root; SEED=N repeats a run)
-	go test -timeout 0 ./test/soak -run TestSoak -v -minutes $(or $(MINUTES),10) -seed $(SEED)
+	go test -timeout 0 ./test/soak -run '^$(or $(SOAK),TestSoak)$$' -v -minutes $(or $(MINUTES),10) -seed $(SEED)
 
 OPS ?= 10000
 

@@ -54,7 +54,7 @@ func raceTests() (tests []test, err error) {
 		":!test/e2e", ":!test/install", ":!internal/volume/mirror/sim")
 	for file := range strings.FieldsSeq(files) {
 		pkg := path.Dir(file)
-		if t := goTest("race/"+pkg, pkg, "-race -skip '^TestSoak$'"); !slices.Contains(tests, t) {
+		if t := goTest("race/"+pkg, pkg, "-race -skip '^TestSoak'"); !slices.Contains(tests, t) {
 			tests = append(tests, t)
 		}
 	}

@@ -57,12 +57,8 @@ type soakEnv struct {
 	activeFaults map[string]int // number of active faults per server
 }
 
-// TestSoak injects every kind of fault into five servers while volumes are written, trimmed and
-// flushed, and checks that nothing is lost. Meanwhile a machine with a floating IP migrates, a
-// singleton app increments a counter on its volume, and the instances of another app share a
-// key-value store and a queue on the bus. The machine and the singleton may lose their memory only
-// when their server is killed or another server takes them over.
-func TestSoak(t *testing.T) {
+// newSoakEnv starts the cluster. It also returns how long to inject faults.
+func newSoakEnv(t *testing.T) (*soakEnv, time.Duration) {
 	harness.NeedRoot(t)
 	for app, pkg := range map[string]string{"fio": "fio", "mkfs.ext4": "e2fsprogs", "ip": "iproute2"} {
 		if _, err := exec.LookPath(app); err != nil {
@@ -73,12 +69,22 @@ func TestSoak(t *testing.T) {
 		*seed = uint64(time.Now().UnixNano())
 	}
 	during := time.Duration(*minutes * float64(time.Minute))
-	t.Logf("to reproduce: make soak MINUTES=%v SEED=%d", *minutes, *seed)
+	t.Logf("to reproduce: make soak SOAK=%s MINUTES=%v SEED=%d", t.Name(), *minutes, *seed)
 	w := &soakEnv{
 		Cluster: harness.Up(t, devcluster.Options{Servers: servers, Netns: true, Disk: diskSize, CatalogDisk: true}),
 		seed:    *seed, began: time.Now(), activeFaults: make(map[string]int), clockStepped: make(map[string]time.Time),
 	}
 	w.Argon(w.S(1), "cluster", "set", "--balance", "replicas") // the default setting, which most tests turn off
+	return w, during
+}
+
+// TestSoak injects every kind of fault into five servers while volumes are written, trimmed and
+// flushed, and checks that nothing is lost. Meanwhile a machine with a floating IP migrates, a
+// singleton app increments a counter on its volume, and the instances of another app share a
+// key-value store and a queue on the bus. The machine and the singleton may lose their memory only
+// when their server is killed or another server takes them over.
+func TestSoak(t *testing.T) {
+	w, during := newSoakEnv(t)
 	for i, replicas := range []int{2, 3, 2} {
 		name := fmt.Sprint("v", i+1)
 		w.Argon(w.S(1), "volume", "create", name, "--size", fmt.Sprintf("%dB", volumeSize), "--replicas", fmt.Sprint(replicas))
