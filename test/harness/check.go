@@ -23,16 +23,19 @@ const (
 // check runs the checks that follow every successful test. It skips the invariants if the test has
 // left the cluster without quorum.
 func (c *Cluster) check() {
+	c.checkLogs()
 	if c.T.Failed() {
 		return
 	}
-	c.checkNoMissedWork()
 	violations, err := c.violations(0)
-	if len(violations) > 0 {
-		violations, err = c.violations(checkGrace)
-	}
 	if err != nil {
 		c.T.Logf("invariants not checked: %v", err)
+	}
+	if len(violations) == 0 {
+		return
+	}
+	if violations, err = c.violations(checkGrace); err != nil {
+		c.T.Errorf("check whether violations persist: %v", err)
 	}
 	for _, f := range violations {
 		c.T.Errorf("cluster check: %s", invariant.Format(f))

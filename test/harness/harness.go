@@ -179,11 +179,11 @@ func (c *Cluster) down() {
 	}
 }
 
-// checkNoMissedWork fails the test if a server's log shows that the controller missed work. The
+// checkLogs fails the test if a server's log shows that the controller missed work. The
 // controller should react to each catalog change immediately. It also scans the whole catalog
 // periodically. Any work that only this scan finds counts as missed. A panic or a stall that the
 // daemon has contained fails the test too.
-func (c *Cluster) checkNoMissedWork() {
+func (c *Cluster) checkLogs() {
 	for _, s := range c.Servers() {
 		data, _ := os.ReadFile(s.LogPath())
 		for _, message := range []string{controller.MissedMessage, panics.LogMessage, quarantine.StallMessage} {

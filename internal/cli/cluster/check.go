@@ -33,7 +33,7 @@ fails if it finds a violation. Warnings and pending work do not make it fail.`,
 	grace := cmd.Flags().Duration("grace", invariant.DefaultGrace, "how long a violation must persist to be reported")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		req := &argonv1.CheckClusterRequest{Grace: durationpb.New(*grace)}
-		res, err := client.Call(ctx, c.Cluster.CheckCluster, req)
+		res, err := session.CallWithProgress(ctx, sess, "checking the cluster", c.Cluster.CheckCluster, req)
 		if err != nil {
 			return err
 		}
