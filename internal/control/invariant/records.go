@@ -76,15 +76,15 @@ func checkApp(s subject, g *argonv1.App) {
 
 // checkWorkload checks the spec of a virtual machine or the instance template of an app.
 func checkWorkload(s subject, r catalog.Record) {
-	spec := tenancy.SpecOf(r)
+	spec, project := tenancy.SpecOf(r), s.st.Project()
 	for _, nic := range spec.GetNetworks() {
 		s.needs(catalog.KindNetwork, nic.GetNetworkId(), tenancy.Network(s.st, nic.GetNetworkId()) != nil)
 	}
 	for _, use := range spec.GetContainer().GetSecrets() {
-		s.needs(catalog.KindSecret, use.GetName(), catalog.Named(&s.st.Secrets, use.GetName()) != nil)
+		s.needs(catalog.KindSecret, use.GetName(), catalog.NamedIn(&s.st.Secrets, project, use.GetName()) != nil)
 	}
 	for _, mount := range spec.GetShares() {
-		s.needs("share", mount.GetName(), record.IsShare(catalog.Named(&s.st.Apps, mount.GetName())))
+		s.needs("share", mount.GetName(), record.IsShare(catalog.NamedIn(&s.st.Apps, project, mount.GetName())))
 	}
 	for _, name := range spec.GetDevicePools() {
 		s.needs(catalog.KindDevicePool, name, placement.DevicePool(s.st, name) != nil)
