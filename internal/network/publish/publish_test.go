@@ -52,6 +52,7 @@ func TestPublications(t *testing.T) {
 	got := Publications(st)
 	want := network.Publication{
 		Port: 8080, Target: network.Target{MachineID: "M", GuestPort: 80}, Machine: "web", ServerID: "S", Placement: 3,
+		Loopback: true,
 	}
 	if len(got) != 1 || got[0] != want {
 		t.Errorf("got %v", got)
