@@ -5,4 +5,4 @@ plugins:
     opt: paths=source_relative
   - local: [go, tool, -modfile=tools/go.mod, protoc-gen-connect-go]
     out: api
-    opt: paths=source_relative
+    opt: paths=source_relative,simple

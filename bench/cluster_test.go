@@ -20,7 +20,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
@@ -279,7 +278,7 @@ func (r scaleRun) realServer() {
 	defer func() { must(r.b, s.Kill(r.ctx)) }()
 	address, token, err := r.Invite(r.ctx, 1)
 	must(r.b, err)
-	joined, err := client.Call(r.ctx, c.API(s).Cluster.Join, &argonv1.JoinRequest{Address: address, Token: token, ServerName: "real", Witness: true})
+	joined, err := c.API(s).Cluster.Join(r.ctx, &argonv1.JoinRequest{Address: address, Token: token, ServerName: "real", Witness: true})
 	must(r.b, err)
 	measure := func(what string) {
 		const wait = 15 * time.Second

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -61,18 +60,19 @@ func failoverCluster(b *testing.B) *harness.Cluster {
 	const voters = 3
 	c := harness.Up(b, devcluster.Options{Servers: voters + 3, Unformed: true})
 	ctx, first := b.Context(), c.S(1)
-	_, err := client.Call(ctx, c.API(first).Cluster.Init, &argonv1.InitRequest{
+	_, err := c.API(first).Cluster.Init(ctx, &argonv1.InitRequest{
 		ClusterName: "dev", ServerName: first.Name, Settings: &argonv1.Settings{Balance: argonv1.Balance_BALANCE_OFF},
 	})
+
 	must(b, err)
 	for i, s := range c.Servers()[1:] {
-		token, err := client.Call(ctx, c.API(first).Cluster.CreateToken, &argonv1.CreateTokenRequest{})
+		token, err := c.API(first).Cluster.CreateToken(ctx, &argonv1.CreateTokenRequest{})
 		must(b, err)
 		join := &argonv1.JoinRequest{Address: first.Address, Token: token.GetToken(), ServerName: s.Name, Witness: i+1 < voters}
 		if !join.GetWitness() {
 			join.Roles = []argonv1.Role{argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE}
 		}
-		_, err = client.Call(ctx, c.API(s).Cluster.Join, join)
+		_, err = c.API(s).Cluster.Join(ctx, join)
 		must(b, err)
 		c.Alive(first, s)
 	}

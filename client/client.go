@@ -180,21 +180,6 @@ func newClient(transport *http.Transport, url string, o Options) *Client {
 // Close closes idle connections. Calls in progress are not interrupted.
 func (c *Client) Close() { c.transport.CloseIdleConnections() }
 
-// Call makes a unary call, without Connect's request and response wrappers:
-//
-//	res, err := client.Call(ctx, c.Cluster.Status, &argonv1.StatusRequest{})
-func Call[Req, Res any](
-	ctx context.Context,
-	method func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error),
-	req *Req,
-) (*Res, error) {
-	res, err := method(ctx, connect.NewRequest(req))
-	if err != nil {
-		return nil, err
-	}
-	return res.Msg, nil
-}
-
 func http2Config() *http.HTTP2Config {
 	return &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingTimeout}
 }

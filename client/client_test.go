@@ -88,20 +88,20 @@ type fakeCluster struct {
 	ca *testCA
 }
 
-func (f *fakeCluster) Status(context.Context, *connect.Request[argonv1.StatusRequest]) (*connect.Response[argonv1.StatusResponse], error) {
-	return connect.NewResponse(&argonv1.StatusResponse{State: argonv1.ClusterState_CLUSTER_STATE_READY}), nil
+func (f *fakeCluster) Status(context.Context, *argonv1.StatusRequest) (*argonv1.StatusResponse, error) {
+	return &argonv1.StatusResponse{State: argonv1.ClusterState_CLUSTER_STATE_READY}, nil
 }
 
-func (f *fakeCluster) IssueClientCertificate(_ context.Context, r *connect.Request[argonv1.IssueClientCertificateRequest]) (*connect.Response[argonv1.IssueClientCertificateResponse], error) {
-	request, err := x509.ParseCertificateRequest(r.Msg.GetCertificateRequest())
+func (f *fakeCluster) IssueClientCertificate(_ context.Context, r *argonv1.IssueClientCertificateRequest) (*argonv1.IssueClientCertificateResponse, error) {
+	request, err := x509.ParseCertificateRequest(r.GetCertificateRequest())
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
-	return connect.NewResponse(&argonv1.IssueClientCertificateResponse{
-		CertificatePem:   string(toPEM("CERTIFICATE", f.ca.leaf(f.t, r.Msg.GetName(), request.PublicKey))),
+	return &argonv1.IssueClientCertificateResponse{
+		CertificatePem:   string(toPEM("CERTIFICATE", f.ca.leaf(f.t, r.GetName(), request.PublicKey))),
 		CaCertificatePem: string(toPEM("CERTIFICATE", f.ca.cert.Raw)),
 		Servers:          []string{"10.0.0.1:7440", "[fd00::2]:7440"},
-	}), nil
+	}, nil
 }
 
 // fakeMachines echoes console input immediately.
@@ -178,11 +178,14 @@ func onSocket(t *testing.T) (*client.Client, *testCA) {
 
 func TestSocketCarriesCallsAndStreams(t *testing.T) {
 	c, _ := onSocket(t)
-	status, err := client.Call(t.Context(), c.Cluster.Status, &argonv1.StatusRequest{})
+	status, err := c.Cluster.Status(t.Context(), &argonv1.StatusRequest{})
 	if err != nil || status.GetState() != argonv1.ClusterState_CLUSTER_STATE_READY {
 		t.Fatalf("status: %v, %v", status, err)
 	}
-	stream := c.Machines.Console(t.Context())
+	stream, err := c.Machines.Console(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
 	for _, word := range []string{"first", "second"} {
 		if err := stream.Send(&argonv1.ConsoleRequest{Data: []byte(word)}); err != nil {
 			t.Fatal(err)
@@ -230,7 +233,7 @@ func TestRemoteClientWithRequestedCredentials(t *testing.T) {
 		t.Fatalf("the certificate was not replaced, or the key was: %v", err)
 	}
 	remote := dial(t, client.Options{Address: serveTLS(t, ca), Credentials: credentials})
-	status, err := client.Call(t.Context(), remote.Cluster.Status, &argonv1.StatusRequest{})
+	status, err := remote.Cluster.Status(t.Context(), &argonv1.StatusRequest{})
 	if err != nil || status.GetState() != argonv1.ClusterState_CLUSTER_STATE_READY {
 		t.Fatalf("status: %v, %v", status, err)
 	}
@@ -265,7 +268,7 @@ func TestRemoteClientRefusesAnotherCA(t *testing.T) {
 	}
 	stranger := serveTLS(t, newCA(t))
 	remote := dial(t, client.Options{Address: stranger, Credentials: credentials})
-	if _, err := client.Call(t.Context(), remote.Cluster.Status, &argonv1.StatusRequest{}); err == nil {
+	if _, err := remote.Cluster.Status(t.Context(), &argonv1.StatusRequest{}); err == nil {
 		t.Fatal("trusted a server with another cluster's certificate")
 	}
 }
@@ -280,7 +283,7 @@ func TestUnreachableServer(t *testing.T) {
 	_ = l.Close()
 	for _, path := range []string{filepath.Join(t.TempDir(), "none"), dead} {
 		c := dial(t, client.Options{Socket: path})
-		_, err := client.Call(t.Context(), c.Cluster.Status, &argonv1.StatusRequest{})
+		_, err := c.Cluster.Status(t.Context(), &argonv1.StatusRequest{})
 		var unreachable *client.UnreachableError
 		if !errors.As(err, &unreachable) {
 			t.Fatalf("%s: %v, want an UnreachableError", path, err)

@@ -97,7 +97,7 @@ func (c *Client) certify(ctx context.Context, req *argonv1.IssueClientCertificat
 	if err != nil {
 		return nil, fmt.Errorf("create certificate request for %s: %w", name, err)
 	}
-	res, err := Call(ctx, c.Cluster.IssueClientCertificate, req)
+	res, err := c.Cluster.IssueClientCertificate(ctx, req)
 	if err != nil {
 		return nil, err
 	}

@@ -27,7 +27,7 @@ func ExampleDial() {
 		log.Fatal(err)
 	}
 	defer c.Close()
-	res, err := client.Call(context.Background(), c.Machines.ListMachines, &argonv1.ListMachinesRequest{})
+	res, err := c.Machines.ListMachines(context.Background(), &argonv1.ListMachinesRequest{})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -79,7 +79,7 @@ func ExampleDetailOf() {
 		log.Fatal(err)
 	}
 	defer c.Close()
-	_, err = client.Call(context.Background(), c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: "mail"})
+	_, err = c.Machines.GetMachine(context.Background(), &argonv1.GetMachineRequest{Name: "mail"})
 	switch detail := client.DetailOf(err); detail.GetReason() {
 	case argonv1.ErrorReason_ERROR_REASON_NOT_FOUND:
 		fmt.Println("there is no", detail.GetKind(), detail.GetName())
@@ -98,7 +98,7 @@ func ExampleClient_events() {
 	defer c.Close()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	events, err := c.Events.WatchEvents(ctx, connect.NewRequest(&argonv1.WatchEventsRequest{Kind: "machine"}))
+	events, err := c.Events.WatchEvents(ctx, &argonv1.WatchEventsRequest{Kind: "machine"})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -121,16 +121,16 @@ type exampleCluster struct {
 	argonv1connect.UnimplementedEventServiceHandler
 }
 
-func (exampleCluster) ListMachines(context.Context, *connect.Request[argonv1.ListMachinesRequest]) (*connect.Response[argonv1.ListMachinesResponse], error) {
+func (exampleCluster) ListMachines(context.Context, *argonv1.ListMachinesRequest) (*argonv1.ListMachinesResponse, error) {
 	on := func(name, server string) *argonv1.MachineView {
 		return &argonv1.MachineView{ServerName: server, Machine: &argonv1.Machine{Meta: &argonv1.Meta{Name: name}}}
 	}
-	return connect.NewResponse(&argonv1.ListMachinesResponse{Machines: []*argonv1.MachineView{on("db", "s1"), on("web", "s2")}}), nil
+	return &argonv1.ListMachinesResponse{Machines: []*argonv1.MachineView{on("db", "s1"), on("web", "s2")}}, nil
 }
 
-func (exampleCluster) GetMachine(_ context.Context, r *connect.Request[argonv1.GetMachineRequest]) (*connect.Response[argonv1.GetMachineResponse], error) {
-	refused := connect.NewError(connect.CodeNotFound, fmt.Errorf("machine %q does not exist", r.Msg.GetName()))
-	detail, err := connect.NewErrorDetail(&argonv1.ErrorDetail{Reason: argonv1.ErrorReason_ERROR_REASON_NOT_FOUND, Kind: "machine", Name: r.Msg.GetName()})
+func (exampleCluster) GetMachine(_ context.Context, r *argonv1.GetMachineRequest) (*argonv1.GetMachineResponse, error) {
+	refused := connect.NewError(connect.CodeNotFound, fmt.Errorf("machine %q does not exist", r.GetName()))
+	detail, err := connect.NewErrorDetail(&argonv1.ErrorDetail{Reason: argonv1.ErrorReason_ERROR_REASON_NOT_FOUND, Kind: "machine", Name: r.GetName()})
 	if err != nil {
 		return nil, err
 	}
@@ -138,7 +138,7 @@ func (exampleCluster) GetMachine(_ context.Context, r *connect.Request[argonv1.G
 	return nil, refused
 }
 
-func (exampleCluster) WatchEvents(ctx context.Context, _ *connect.Request[argonv1.WatchEventsRequest], s *connect.ServerStream[argonv1.WatchEventsResponse]) error {
+func (exampleCluster) WatchEvents(ctx context.Context, _ *argonv1.WatchEventsRequest, s *connect.ServerStream[argonv1.WatchEventsResponse]) error {
 	for _, e := range []*argonv1.Event{
 		{SubjectName: "web", Reason: "machine-lost", Message: "server s1 is lost"},
 		{SubjectName: "web", Reason: "machine-running", Message: "runs on s2"},

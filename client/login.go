@@ -30,7 +30,7 @@ func FetchCA(ctx context.Context, address string) (ca []byte, verified bool, err
 		r := &remote{addresses: addresses, config: &tls.Config{MinVersion: tls.VersionTLS13, ServerName: host, NextProtos: []string{"h2"}, InsecureSkipVerify: !verify}}
 		c := newClient(r.transport(), "https://"+serverName, Options{})
 		var options *argonv1.GetLoginOptionsResponse
-		options, err = Call(ctx, c.Auth.GetLoginOptions, &argonv1.GetLoginOptionsRequest{})
+		options, err = c.Auth.GetLoginOptions(ctx, &argonv1.GetLoginOptionsRequest{})
 		if c.Close(); err == nil {
 			return []byte(options.GetCaCertificatePem()), verify, nil
 		}

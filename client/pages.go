@@ -4,7 +4,6 @@ import (
 	"context"
 	"iter"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
@@ -29,7 +28,7 @@ func All[Req, Res, T any, Q interface {
 	GetNextPageToken() string
 }](
 	ctx context.Context,
-	method func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error),
+	method func(context.Context, *Req) (*Res, error),
 	req Q,
 	items func(S) []T,
 ) iter.Seq2[T, error] {
@@ -40,7 +39,7 @@ func All[Req, Res, T any, Q interface {
 			next.ProtoReflect().Set(size, protoreflect.ValueOfUint32(pageSize))
 		}
 		for {
-			res, err := Call(ctx, method, (*Req)(next))
+			res, err := method(ctx, (*Req)(next))
 			if err != nil {
 				var none T
 				yield(none, err)

@@ -48,7 +48,7 @@ func TestOneOfSeveralServers(t *testing.T) {
 		t.Errorf("LastServer() = %s before the first call, want none", at)
 	}
 	for range 2 {
-		if _, err := client.Call(t.Context(), c.Cluster.Status, &argonv1.StatusRequest{}); err != nil {
+		if _, err := c.Cluster.Status(t.Context(), &argonv1.StatusRequest{}); err != nil {
 			t.Fatal(err)
 		}
 		if at := c.LastServer(); at != good {
@@ -57,7 +57,7 @@ func TestOneOfSeveralServers(t *testing.T) {
 		c.Close() // the next call reconnects
 	}
 	none := dial(t, client.Options{Address: down + "," + stranger, Credentials: credentials})
-	_, err = client.Call(t.Context(), none.Cluster.Status, &argonv1.StatusRequest{})
+	_, err = none.Cluster.Status(t.Context(), &argonv1.StatusRequest{})
 	var unreachable *client.UnreachableError
 	if !errors.As(err, &unreachable) || !strings.Contains(err.Error(), down+", "+stranger) || strings.Contains(err.Error(), "\n") {
 		t.Errorf("got %v", err)

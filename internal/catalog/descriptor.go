@@ -278,7 +278,7 @@ func (t descriptor[T]) initRecords(st, from *State) {
 		*t.records(st) = Records[T]{linksOf: t.linksOf}
 		return
 	}
-	*t.records(st) = t.records(from).clone()
+	*t.records(st) = cloneRecords(t.records(from))
 	if st.project != "" && OwnedByProjects(t.kind) {
 		t.records(st).project = st.project
 	}
@@ -287,7 +287,7 @@ func (t descriptor[T]) initRecords(st, from *State) {
 func (t descriptor[T]) relink(st *State) {
 	if r := t.records(st); t.linksOf != nil {
 		r.linksOf = t.linksOf
-		r.relink()
+		relink(r)
 	}
 }
 

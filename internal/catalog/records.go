@@ -25,7 +25,8 @@ type Records[T any] struct {
 }
 
 // tree maps keys to records. It is not generic, because the B-tree's methods would then be compiled
-// again for every kind in every package that uses a State.
+// again for every kind in every package that uses a State. For the same reason, the unexported
+// operations on Records are functions instead of methods.
 type tree = btree.Map[string, any]
 
 // Get returns the record with the given ID, or nil if there is none.
@@ -60,10 +61,8 @@ func (r *Records[T]) Values() iter.Seq[T] {
 
 // Linked yields each record that the secondary index lists under the given key. No record is
 // yielded twice.
-func (r *Records[T]) Linked(to string) iter.Seq[T] { return r.linkedFrom(linkKey(to, "")) }
-
-// linkedFrom yields the records whose secondary index keys start with the given prefix.
-func (r *Records[T]) linkedFrom(from string) iter.Seq[T] {
+func (r *Records[T]) Linked(to string) iter.Seq[T] {
+	from := linkKey(to, "")
 	return func(yield func(T) bool) {
 		r.links.Ascend(from, func(key string, v any) bool { return strings.HasPrefix(key, from) && yield(v.(T)) })
 	}
@@ -82,7 +81,7 @@ func (r *Records[T]) Put(id string, v T) {
 	}
 	links := r.linksOf(v)
 	if replaced && !slices.Equal(r.linksOf(old.(T)), links) {
-		r.unlink(id, old.(T))
+		unlink(r, id, old.(T))
 	}
 	for _, to := range links {
 		r.links.Set(linkKey(to, id), v)
@@ -92,12 +91,12 @@ func (r *Records[T]) Put(id string, v T) {
 // Delete removes a record, if it exists.
 func (r *Records[T]) Delete(id string) {
 	if old, there := r.byID.Delete(id); there && r.linksOf != nil {
-		r.unlink(id, old.(T))
+		unlink(r, id, old.(T))
 	}
 }
 
 // relink rebuilds the link index.
-func (r *Records[T]) relink() {
+func relink[T any](r *Records[T]) {
 	r.links = tree{}
 	for id, v := range r.All() {
 		for _, to := range r.linksOf(v) {
@@ -106,7 +105,7 @@ func (r *Records[T]) relink() {
 	}
 }
 
-func (r *Records[T]) unlink(id string, old T) {
+func unlink[T any](r *Records[T], id string, old T) {
 	for _, to := range r.linksOf(old) {
 		r.links.Delete(linkKey(to, id))
 	}
@@ -119,10 +118,10 @@ type noCopy struct{}
 func (*noCopy) Lock()   {}
 func (*noCopy) Unlock() {}
 
-// clone returns a copy-on-write copy of r. It must not write to r, because r may have concurrent
-// readers. A B-tree's Copy method writes to its receiver, so clone calls Copy on a shallow copy of
+// cloneRecords returns a copy-on-write copy of r. It must not write to r, because r may have concurrent
+// readers. A B-tree's Copy method writes to its receiver, so cloneRecords calls Copy on a shallow copy of
 // each tree.
-func (r *Records[T]) clone() Records[T] {
+func cloneRecords[T any](r *Records[T]) Records[T] {
 	byID, links := r.byID, r.links
 	return Records[T]{byID: *byID.Copy(), links: *links.Copy(), linksOf: r.linksOf}
 }

@@ -25,7 +25,7 @@ type Source struct {
 	// one.
 	Whole func(*State) bool
 	// Follow opens a catalog stream to another server. The stream ends with ctx.
-	Follow func(ctx context.Context, at *argonv1.Server) Stream
+	Follow func(ctx context.Context, at *argonv1.Server) (Stream, error)
 	picker SourcePicker
 	// refused counts the consecutive attempts to open a catalog stream that no server answered.
 	// When the count reaches maxRefusals, the view reads the full catalog from etcd until the time
@@ -183,7 +183,11 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Du
 	var reading sync.WaitGroup
 	defer reading.Wait()
 	defer cancel()
-	p := &followClient{view: v, stream: v.source.Follow(ctx, at), cancel: cancel}
+	stream, err := v.source.Follow(ctx, at)
+	if err != nil {
+		return false, err
+	}
+	p := &followClient{view: v, stream: stream, cancel: cancel}
 	answers, broken := make(chan *argonv1.FollowCatalogResponse), make(chan error, 1)
 	if err := p.request(timeout, v.State().knownServers()); err != nil {
 		return false, err
@@ -296,7 +300,7 @@ func (p *followClient) take(res *argonv1.FollowCatalogResponse) (whole bool, err
 			p.next = NewState()
 			p.next.ScopeServerID = v.source.ServerID
 			if res.GetServersKept() {
-				p.next.Servers = v.State().Servers.clone()
+				p.next.Servers = cloneRecords(&v.State().Servers)
 			}
 		}
 	}

@@ -72,8 +72,8 @@ type voters struct {
 	calls   sync.WaitGroup
 }
 
-func (v *voters) follow(serverID string) func(context.Context, *argonv1.Server) catalog.Stream {
-	return func(ctx context.Context, at *argonv1.Server) catalog.Stream {
+func (v *voters) follow(serverID string) func(context.Context, *argonv1.Server) (catalog.Stream, error) {
+	return func(ctx context.Context, at *argonv1.Server) (catalog.Stream, error) {
 		v.begun.Add(1)
 		c := &call{ctx: ctx, requests: make(chan *argonv1.FollowCatalogRequest, 100), answers: make(chan *argonv1.FollowCatalogResponse, 100), ended: make(chan struct{})}
 		v.calls.Go(func() {
@@ -84,7 +84,7 @@ func (v *voters) follow(serverID string) func(context.Context, *argonv1.Server) 
 			}
 			c.err = v.views[at.GetMeta().GetName()].Serve(ctx, serverID, serverStream{c}, muted{c, v, at.GetMeta().GetName()})
 		})
-		return clientStream{c}
+		return clientStream{c}, nil
 	}
 }
 

@@ -96,9 +96,9 @@ func fakeMachine(state argonv1.MachineState) *argonv1.MachineView {
 	}}
 }
 
-func respond[T any](msg *T) (*connect.Response[T], error) { return connect.NewResponse(msg), nil }
+func respond[T any](msg *T) (*T, error) { return msg, nil }
 
-func (f *fakeAPI) Status(context.Context, *connect.Request[argonv1.StatusRequest]) (*connect.Response[argonv1.StatusResponse], error) {
+func (f *fakeAPI) Status(context.Context, *argonv1.StatusRequest) (*argonv1.StatusResponse, error) {
 	return respond(&argonv1.StatusResponse{
 		Catalog: &argonv1.CatalogUsage{UsedBytes: 960 << 20, QuotaBytes: 1 << 30, Full: true},
 		State:   argonv1.ClusterState_CLUSTER_STATE_READY, Cluster: &argonv1.Cluster{Name: "office"}, Server: server1.GetServer(),
@@ -106,26 +106,26 @@ func (f *fakeAPI) Status(context.Context, *connect.Request[argonv1.StatusRequest
 	})
 }
 
-func (f *fakeAPI) ListTokens(context.Context, *connect.Request[argonv1.ListTokensRequest]) (*connect.Response[argonv1.ListTokensResponse], error) {
+func (f *fakeAPI) ListTokens(context.Context, *argonv1.ListTokensRequest) (*argonv1.ListTokensResponse, error) {
 	return respond(&argonv1.ListTokensResponse{Tokens: []*argonv1.Token{{Id: "01T1", Expires: created}}})
 }
 
-func (f *fakeAPI) CreateToken(_ context.Context, r *connect.Request[argonv1.CreateTokenRequest]) (*connect.Response[argonv1.CreateTokenResponse], error) {
+func (f *fakeAPI) CreateToken(_ context.Context, r *argonv1.CreateTokenRequest) (*argonv1.CreateTokenResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.asked = append(f.asked, fmt.Sprintf("a token for %d servers and %v", r.Msg.GetServers(), r.Msg.GetTtl().AsDuration()))
+	f.asked = append(f.asked, fmt.Sprintf("a token for %d servers and %v", r.GetServers(), r.GetTtl().AsDuration()))
 	return respond(&argonv1.CreateTokenResponse{Token: "argon1.x"})
 }
 
-func (f *fakeAPI) ListServers(context.Context, *connect.Request[argonv1.ListServersRequest]) (*connect.Response[argonv1.ListServersResponse], error) {
+func (f *fakeAPI) ListServers(context.Context, *argonv1.ListServersRequest) (*argonv1.ListServersResponse, error) {
 	return respond(&argonv1.ListServersResponse{Servers: []*argonv1.ServerView{server1}})
 }
 
-func (f *fakeAPI) GetServer(context.Context, *connect.Request[argonv1.GetServerRequest]) (*connect.Response[argonv1.GetServerResponse], error) {
+func (f *fakeAPI) GetServer(context.Context, *argonv1.GetServerRequest) (*argonv1.GetServerResponse, error) {
 	return respond(&argonv1.GetServerResponse{Server: server1})
 }
 
-func (f *fakeAPI) ListImages(context.Context, *connect.Request[argonv1.ListImagesRequest]) (*connect.Response[argonv1.ListImagesResponse], error) {
+func (f *fakeAPI) ListImages(context.Context, *argonv1.ListImagesRequest) (*argonv1.ListImagesResponse, error) {
 	return respond(&argonv1.ListImagesResponse{})
 }
 
@@ -152,12 +152,12 @@ func (f *fakeAPI) ImportImage(_ context.Context, s *connect.BidiStream[argonv1.I
 	}
 }
 
-func (f *fakeAPI) ListVolumes(context.Context, *connect.Request[argonv1.ListVolumesRequest]) (*connect.Response[argonv1.ListVolumesResponse], error) {
+func (f *fakeAPI) ListVolumes(context.Context, *argonv1.ListVolumesRequest) (*argonv1.ListVolumesResponse, error) {
 	return respond(&argonv1.ListVolumesResponse{Volumes: []*argonv1.VolumeView{volume1}})
 }
 
-func (f *fakeAPI) GetVolume(_ context.Context, r *connect.Request[argonv1.GetVolumeRequest]) (*connect.Response[argonv1.GetVolumeResponse], error) {
-	if r.Msg.GetName() == "none" {
+func (f *fakeAPI) GetVolume(_ context.Context, r *argonv1.GetVolumeRequest) (*argonv1.GetVolumeResponse, error) {
+	if r.GetName() == "none" {
 		refused := connect.NewError(connect.CodeNotFound, errors.New("there is no such volume"))
 		detail, err := connect.NewErrorDetail(&argonv1.ErrorDetail{Reason: argonv1.ErrorReason_ERROR_REASON_NOT_FOUND, Kind: "volume", Name: "none"})
 		refused.AddDetail(detail)
@@ -174,23 +174,23 @@ func (f *fakeAPI) GetVolume(_ context.Context, r *connect.Request[argonv1.GetVol
 	return respond(&argonv1.GetVolumeResponse{Volume: v})
 }
 
-func (f *fakeAPI) RemoveVolume(_ context.Context, r *connect.Request[argonv1.RemoveVolumeRequest]) (*connect.Response[argonv1.RemoveVolumeResponse], error) {
-	if r.Msg.GetName() == "db" {
+func (f *fakeAPI) RemoveVolume(_ context.Context, r *argonv1.RemoveVolumeRequest) (*argonv1.RemoveVolumeResponse, error) {
+	if r.GetName() == "db" {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("volume db: in use by machine web:\nstop it first"))
 	}
 	return respond(&argonv1.RemoveVolumeResponse{})
 }
 
-func (f *fakeAPI) ListMachines(_ context.Context, r *connect.Request[argonv1.ListMachinesRequest]) (*connect.Response[argonv1.ListMachinesResponse], error) {
+func (f *fakeAPI) ListMachines(_ context.Context, r *argonv1.ListMachinesRequest) (*argonv1.ListMachinesResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.listed = r.Msg
+	f.listed = r
 	return respond(&argonv1.ListMachinesResponse{Machines: []*argonv1.MachineView{fakeMachine(argonv1.MachineState_MACHINE_STATE_RUNNING)}})
 }
 
-func (f *fakeAPI) CreateMachine(_ context.Context, r *connect.Request[argonv1.CreateMachineRequest]) (*connect.Response[argonv1.CreateMachineResponse], error) {
+func (f *fakeAPI) CreateMachine(_ context.Context, r *argonv1.CreateMachineRequest) (*argonv1.CreateMachineResponse, error) {
 	f.mu.Lock()
-	f.created = r.Msg
+	f.created = r
 	f.mu.Unlock()
 	return respond(&argonv1.CreateMachineResponse{
 		Machine:  fakeMachine(argonv1.MachineState_MACHINE_STATE_PENDING),
@@ -198,7 +198,7 @@ func (f *fakeAPI) CreateMachine(_ context.Context, r *connect.Request[argonv1.Cr
 	})
 }
 
-func (f *fakeAPI) GetMachine(context.Context, *connect.Request[argonv1.GetMachineRequest]) (*connect.Response[argonv1.GetMachineResponse], error) {
+func (f *fakeAPI) GetMachine(context.Context, *argonv1.GetMachineRequest) (*argonv1.GetMachineResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.states) == 0 { // without configured states, report a stopped machine so that clients stop waiting
@@ -212,18 +212,18 @@ func (f *fakeAPI) GetMachine(context.Context, *connect.Request[argonv1.GetMachin
 }
 
 // WatchMachine streams the successive responses of GetMachine.
-func (f *fakeAPI) WatchMachine(ctx context.Context, _ *connect.Request[argonv1.WatchMachineRequest], s *connect.ServerStream[argonv1.WatchMachineResponse]) error {
+func (f *fakeAPI) WatchMachine(ctx context.Context, _ *argonv1.WatchMachineRequest, s *connect.ServerStream[argonv1.WatchMachineResponse]) error {
 	for last := argonv1.MachineState(-1); ; {
 		res, err := f.GetMachine(ctx, nil)
 		if err != nil {
 			return err
 		}
-		state := res.Msg.GetMachine().GetMachine().GetStatus().GetState()
+		state := res.GetMachine().GetMachine().GetStatus().GetState()
 		if state == last {
 			<-ctx.Done()
 			return ctx.Err()
 		}
-		if err := s.Send(&argonv1.WatchMachineResponse{Machine: res.Msg.GetMachine()}); err != nil {
+		if err := s.Send(&argonv1.WatchMachineResponse{Machine: res.GetMachine()}); err != nil {
 			return err
 		}
 		last = state
@@ -231,16 +231,16 @@ func (f *fakeAPI) WatchMachine(ctx context.Context, _ *connect.Request[argonv1.W
 }
 
 // WatchVolume streams the volume until it is no longer busy.
-func (f *fakeAPI) WatchVolume(ctx context.Context, r *connect.Request[argonv1.WatchVolumeRequest], s *connect.ServerStream[argonv1.WatchVolumeResponse]) error {
+func (f *fakeAPI) WatchVolume(ctx context.Context, r *argonv1.WatchVolumeRequest, s *connect.ServerStream[argonv1.WatchVolumeResponse]) error {
 	for {
-		res, err := f.GetVolume(ctx, connect.NewRequest(&argonv1.GetVolumeRequest{Name: r.Msg.GetName()}))
+		res, err := f.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: r.GetName()})
 		if err != nil {
 			return err
 		}
-		if err := s.Send(&argonv1.WatchVolumeResponse{Volume: res.Msg.GetVolume()}); err != nil {
+		if err := s.Send(&argonv1.WatchVolumeResponse{Volume: res.GetVolume()}); err != nil {
 			return err
 		}
-		if res.Msg.GetVolume().GetVolume().GetBase() == nil {
+		if res.GetVolume().GetVolume().GetBase() == nil {
 			<-ctx.Done()
 			return ctx.Err()
 		}
@@ -260,27 +260,27 @@ func (f *fakeAPI) Console(_ context.Context, s *connect.BidiStream[argonv1.Conso
 	}
 }
 
-func (f *fakeAPI) GetNetwork(context.Context, *connect.Request[argonv1.GetNetworkRequest]) (*connect.Response[argonv1.GetNetworkResponse], error) {
+func (f *fakeAPI) GetNetwork(context.Context, *argonv1.GetNetworkRequest) (*argonv1.GetNetworkResponse, error) {
 	return respond(&argonv1.GetNetworkResponse{Network: network1, Members: []*argonv1.NetworkMember{{Machine: "web", Addresses: []string{"10.7.0.2"}, Server: "s1"}}})
 }
 
-func (f *fakeAPI) ListNetworks(context.Context, *connect.Request[argonv1.ListNetworksRequest]) (*connect.Response[argonv1.ListNetworksResponse], error) {
+func (f *fakeAPI) ListNetworks(context.Context, *argonv1.ListNetworksRequest) (*argonv1.ListNetworksResponse, error) {
 	return respond(&argonv1.ListNetworksResponse{Networks: []*argonv1.NetworkView{network1}})
 }
 
-func (f *fakeAPI) GetFirewallRule(context.Context, *connect.Request[argonv1.GetFirewallRuleRequest]) (*connect.Response[argonv1.GetFirewallRuleResponse], error) {
+func (f *fakeAPI) GetFirewallRule(context.Context, *argonv1.GetFirewallRuleRequest) (*argonv1.GetFirewallRuleResponse, error) {
 	return respond(&argonv1.GetFirewallRuleResponse{Rule: rule1})
 }
 
-func (f *fakeAPI) ListFirewallRules(context.Context, *connect.Request[argonv1.ListFirewallRulesRequest]) (*connect.Response[argonv1.ListFirewallRulesResponse], error) {
+func (f *fakeAPI) ListFirewallRules(context.Context, *argonv1.ListFirewallRulesRequest) (*argonv1.ListFirewallRulesResponse, error) {
 	return respond(&argonv1.ListFirewallRulesResponse{Rules: []*argonv1.FirewallRuleView{rule1}})
 }
 
-func (f *fakeAPI) ListEvents(context.Context, *connect.Request[argonv1.ListEventsRequest]) (*connect.Response[argonv1.ListEventsResponse], error) {
+func (f *fakeAPI) ListEvents(context.Context, *argonv1.ListEventsRequest) (*argonv1.ListEventsResponse, error) {
 	return respond(&argonv1.ListEventsResponse{Events: []*argonv1.Event{event1}})
 }
 
-func (f *fakeAPI) WatchEvents(_ context.Context, _ *connect.Request[argonv1.WatchEventsRequest], s *connect.ServerStream[argonv1.WatchEventsResponse]) error {
+func (f *fakeAPI) WatchEvents(_ context.Context, _ *argonv1.WatchEventsRequest, s *connect.ServerStream[argonv1.WatchEventsResponse]) error {
 	return errors.Join(s.Send(&argonv1.WatchEventsResponse{Event: event1}), s.Send(&argonv1.WatchEventsResponse{Event: event1}))
 }
 

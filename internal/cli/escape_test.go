@@ -50,13 +50,13 @@ func serveHandlers(t *testing.T, handlers map[string]http.Handler) (dir string) 
 }
 
 func unary[Req, Res any](res *Res, err error) http.Handler {
-	return connect.NewUnaryHandler("", func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error) {
-		return connect.NewResponse(res), err
+	return connect.NewUnaryHandlerSimple("", func(context.Context, *Req) (*Res, error) {
+		return res, err
 	})
 }
 
 func streamOf[Req, Res any](res *Res) http.Handler {
-	return connect.NewServerStreamHandler("", func(_ context.Context, _ *connect.Request[Req], s *connect.ServerStream[Res]) error {
+	return connect.NewServerStreamHandlerSimple("", func(_ context.Context, _ *Req, s *connect.ServerStream[Res]) error {
 		return s.Send(res)
 	})
 }

@@ -5,18 +5,16 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-func (f *fakeAPI) CreateFirewallRule(_ context.Context, r *connect.Request[argonv1.CreateFirewallRuleRequest]) (*connect.Response[argonv1.CreateFirewallRuleResponse], error) {
-	f.asked = append(f.asked, inOneLine(r.Msg))
+func (f *fakeAPI) CreateFirewallRule(_ context.Context, r *argonv1.CreateFirewallRuleRequest) (*argonv1.CreateFirewallRuleResponse, error) {
+	f.asked = append(f.asked, inOneLine(r))
 	return respond(&argonv1.CreateFirewallRuleResponse{Rule: rule1})
 }
 
-func (f *fakeAPI) SetFirewallRule(_ context.Context, r *connect.Request[argonv1.SetFirewallRuleRequest]) (*connect.Response[argonv1.SetFirewallRuleResponse], error) {
-	f.asked = append(f.asked, inOneLine(r.Msg))
+func (f *fakeAPI) SetFirewallRule(_ context.Context, r *argonv1.SetFirewallRuleRequest) (*argonv1.SetFirewallRuleResponse, error) {
+	f.asked = append(f.asked, inOneLine(r))
 	return respond(&argonv1.SetFirewallRuleResponse{Rule: rule1})
 }
 

@@ -5,8 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -17,27 +15,27 @@ func fakeFloatingIP(name string, spec *argonv1.FloatingIPSpec) *argonv1.Floating
 	}
 }
 
-func (f *fakeAPI) CreateFloatingIP(_ context.Context, r *connect.Request[argonv1.CreateFloatingIPRequest]) (*connect.Response[argonv1.CreateFloatingIPResponse], error) {
-	f.note("%s in %s", r.Msg.GetSpec().GetIps(), r.Msg.GetSpec().GetNetworkId())
-	return respond(&argonv1.CreateFloatingIPResponse{FloatingIp: fakeFloatingIP(r.Msg.GetName(), r.Msg.GetSpec())})
+func (f *fakeAPI) CreateFloatingIP(_ context.Context, r *argonv1.CreateFloatingIPRequest) (*argonv1.CreateFloatingIPResponse, error) {
+	f.note("%s in %s", r.GetSpec().GetIps(), r.GetSpec().GetNetworkId())
+	return respond(&argonv1.CreateFloatingIPResponse{FloatingIp: fakeFloatingIP(r.GetName(), r.GetSpec())})
 }
 
-func (f *fakeAPI) SetFloatingIP(_ context.Context, r *connect.Request[argonv1.SetFloatingIPRequest]) (*connect.Response[argonv1.SetFloatingIPResponse], error) {
-	return respond(&argonv1.SetFloatingIPResponse{FloatingIp: fakeFloatingIP(r.Msg.GetName(), &argonv1.FloatingIPSpec{To: r.Msg.GetTo()})})
+func (f *fakeAPI) SetFloatingIP(_ context.Context, r *argonv1.SetFloatingIPRequest) (*argonv1.SetFloatingIPResponse, error) {
+	return respond(&argonv1.SetFloatingIPResponse{FloatingIp: fakeFloatingIP(r.GetName(), &argonv1.FloatingIPSpec{To: r.GetTo()})})
 }
 
-func (f *fakeAPI) GetFloatingIP(_ context.Context, r *connect.Request[argonv1.GetFloatingIPRequest]) (*connect.Response[argonv1.GetFloatingIPResponse], error) {
-	v := fakeFloatingIP(r.Msg.GetName(), &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{MachineId: "web"}})
+func (f *fakeAPI) GetFloatingIP(_ context.Context, r *argonv1.GetFloatingIPRequest) (*argonv1.GetFloatingIPResponse, error) {
+	v := fakeFloatingIP(r.GetName(), &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{MachineId: "web"}})
 	v.Server, v.Problem = "", "machine web is not running"
 	return respond(&argonv1.GetFloatingIPResponse{FloatingIp: v})
 }
 
-func (f *fakeAPI) ListFloatingIPs(context.Context, *connect.Request[argonv1.ListFloatingIPsRequest]) (*connect.Response[argonv1.ListFloatingIPsResponse], error) {
+func (f *fakeAPI) ListFloatingIPs(context.Context, *argonv1.ListFloatingIPsRequest) (*argonv1.ListFloatingIPsResponse, error) {
 	return respond(&argonv1.ListFloatingIPsResponse{FloatingIps: []*argonv1.FloatingIPView{fakeFloatingIP("site", &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.50"}})}})
 }
 
-func (f *fakeAPI) RemoveFloatingIP(_ context.Context, r *connect.Request[argonv1.RemoveFloatingIPRequest]) (*connect.Response[argonv1.RemoveFloatingIPResponse], error) {
-	f.note("rm %s", r.Msg.GetName())
+func (f *fakeAPI) RemoveFloatingIP(_ context.Context, r *argonv1.RemoveFloatingIPRequest) (*argonv1.RemoveFloatingIPResponse, error) {
+	f.note("rm %s", r.GetName())
 	return respond(&argonv1.RemoveFloatingIPResponse{})
 }
 

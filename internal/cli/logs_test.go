@@ -11,8 +11,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-func (f *fakeAPI) ReadLog(_ context.Context, r *connect.Request[argonv1.ReadLogRequest], s *connect.ServerStream[argonv1.ReadLogResponse]) error {
-	line := fmt.Sprintf("%q lines=%d since=%v follow=%v", r.Msg.GetServer(), r.Msg.GetLines(), r.Msg.GetSince() != nil, r.Msg.GetFollow())
+func (f *fakeAPI) ReadLog(_ context.Context, r *argonv1.ReadLogRequest, s *connect.ServerStream[argonv1.ReadLogResponse]) error {
+	line := fmt.Sprintf("%q lines=%d since=%v follow=%v", r.GetServer(), r.GetLines(), r.GetSince() != nil, r.GetFollow())
 	return s.Send(&argonv1.ReadLogResponse{Lines: []string{line}})
 }
 

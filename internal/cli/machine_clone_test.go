@@ -5,19 +5,17 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-func (f *fakeAPI) CopyMachine(_ context.Context, r *connect.Request[argonv1.CopyMachineRequest]) (*connect.Response[argonv1.CopyMachineResponse], error) {
-	f.asked = append(f.asked, "CopyMachine "+inOneLine(r.Msg))
+func (f *fakeAPI) CopyMachine(_ context.Context, r *argonv1.CopyMachineRequest) (*argonv1.CopyMachineResponse, error) {
+	f.asked = append(f.asked, "CopyMachine "+inOneLine(r))
 	return respond(&argonv1.CopyMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_PENDING)})
 }
 
-func (f *fakeAPI) CloneMachine(_ context.Context, r *connect.Request[argonv1.CloneMachineRequest]) (*connect.Response[argonv1.CloneMachineResponse], error) {
-	f.asked = append(f.asked, "CloneMachine "+inOneLine(r.Msg))
+func (f *fakeAPI) CloneMachine(_ context.Context, r *argonv1.CloneMachineRequest) (*argonv1.CloneMachineResponse, error) {
+	f.asked = append(f.asked, "CloneMachine "+inOneLine(r))
 	return respond(&argonv1.CloneMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_PENDING)})
 }
 

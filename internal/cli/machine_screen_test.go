@@ -40,9 +40,9 @@ func (f *fakeAPI) Display(_ context.Context, s *connect.BidiStream[argonv1.Displ
 	}
 }
 
-func (f *fakeAPI) Screenshot(_ context.Context, r *connect.Request[argonv1.ScreenshotRequest], s *connect.ServerStream[argonv1.ScreenshotResponse]) error {
+func (f *fakeAPI) Screenshot(_ context.Context, r *argonv1.ScreenshotRequest, s *connect.ServerStream[argonv1.ScreenshotResponse]) error {
 	var b bytes.Buffer
-	if r.Msg.GetName() == "web" {
+	if r.GetName() == "web" {
 		_ = png.Encode(&b, image.NewGray(image.Rect(0, 0, 32, 16)))
 	}
 	return s.Send(&argonv1.ScreenshotResponse{Data: b.Bytes()})

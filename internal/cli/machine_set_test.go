@@ -5,13 +5,11 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-func (f *fakeAPI) SetMachine(_ context.Context, r *connect.Request[argonv1.SetMachineRequest]) (*connect.Response[argonv1.SetMachineResponse], error) {
-	f.note("set %s: %v, %d MiB", r.Msg.GetName(), r.Msg.GetUpdateMask().GetPaths(), r.Msg.GetSpec().GetMemoryBytes()>>20)
+func (f *fakeAPI) SetMachine(_ context.Context, r *argonv1.SetMachineRequest) (*argonv1.SetMachineResponse, error) {
+	f.note("set %s: %v, %d MiB", r.GetName(), r.GetUpdateMask().GetPaths(), r.GetSpec().GetMemoryBytes()>>20)
 	return respond(&argonv1.SetMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_RUNNING)})
 }
 

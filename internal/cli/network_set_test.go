@@ -6,15 +6,13 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-func (f *fakeAPI) SetNetwork(_ context.Context, r *connect.Request[argonv1.SetNetworkRequest]) (*connect.Response[argonv1.SetNetworkResponse], error) {
-	slices.Sort(r.Msg.GetUpdateMask().GetPaths())
-	f.asked = append(f.asked, inOneLine(r.Msg))
+func (f *fakeAPI) SetNetwork(_ context.Context, r *argonv1.SetNetworkRequest) (*argonv1.SetNetworkResponse, error) {
+	slices.Sort(r.GetUpdateMask().GetPaths())
+	f.asked = append(f.asked, inOneLine(r))
 	return respond(&argonv1.SetNetworkResponse{Network: network1})
 }
 

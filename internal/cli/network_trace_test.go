@@ -6,16 +6,14 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
 
-func (f *fakeAPI) TraceNetwork(_ context.Context, r *connect.Request[argonv1.TraceNetworkRequest]) (*connect.Response[argonv1.TraceNetworkResponse], error) {
-	way := &argonv1.TraceNetworkResponse{Hops: []string{r.Msg.GetFrom(), "bridge"}}
-	if r.Msg.GetTo() == "db" {
-		way.DropReason = "it is " + fmt.Sprint(r.Msg.GetPort())
+func (f *fakeAPI) TraceNetwork(_ context.Context, r *argonv1.TraceNetworkRequest) (*argonv1.TraceNetworkResponse, error) {
+	way := &argonv1.TraceNetworkResponse{Hops: []string{r.GetFrom(), "bridge"}}
+	if r.GetTo() == "db" {
+		way.DropReason = "it is " + fmt.Sprint(r.GetPort())
 	}
 	return respond(way)
 }

@@ -22,7 +22,7 @@ import (
 // permanent error that ends the command.
 func reloading[Req, Res any](before []*Res, resume func(*Req) *Res) http.Handler {
 	var calls atomic.Int32
-	return connect.NewServerStreamHandler("", func(_ context.Context, r *connect.Request[Req], s *connect.ServerStream[Res]) error {
+	return connect.NewServerStreamHandlerSimple("", func(_ context.Context, r *Req, s *connect.ServerStream[Res]) error {
 		switch calls.Add(1) {
 		case 1:
 			for _, res := range before {
@@ -32,7 +32,7 @@ func reloading[Req, Res any](before []*Res, resume func(*Req) *Res) http.Handler
 		case 2:
 			return connect.NewError(connect.CodeUnavailable, errors.New("still starting"))
 		}
-		_ = s.Send(resume(r.Msg))
+		_ = s.Send(resume(r))
 		return connect.NewError(connect.CodePermissionDenied, errors.New("the end"))
 	})
 }

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 )
 
 // TestShareRefusals checks requests that the API must refuse.
@@ -40,19 +39,19 @@ func TestShareRefusals(t *testing.T) {
 	apps, shares := a.client.Apps, a.client.Shares
 	for want, request := range map[string]func(context.Context) error{
 		"in use by app web": func(ctx context.Context) error {
-			_, err := client.Call(ctx, shares.RemoveShare, &argonv1.RemoveShareRequest{Name: "files", AcceptLoss: true})
+			_, err := shares.RemoveShare(ctx, &argonv1.RemoveShareRequest{Name: "files", AcceptLoss: true})
 			return err
 		},
 		`share "files" already exists`: func(ctx context.Context) error {
-			_, err := client.Call(ctx, a.client.Machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "files", Image: "debian"})
+			_, err := a.client.Machines.CreateMachine(ctx, &argonv1.CreateMachineRequest{Name: "files", Image: "debian"})
 			return err
 		},
 		"files is a share": func(ctx context.Context) error {
-			_, err := client.Call(ctx, apps.RemoveApp, &argonv1.RemoveAppRequest{Name: "files", Force: true})
+			_, err := apps.RemoveApp(ctx, &argonv1.RemoveAppRequest{Name: "files", Force: true})
 			return err
 		},
 		"applies only to apps": func(ctx context.Context) error {
-			_, err := client.Call(ctx, apps.SetApp, &argonv1.SetAppRequest{Name: "files", Spec: &argonv1.AppSpec{}})
+			_, err := apps.SetApp(ctx, &argonv1.SetAppRequest{Name: "files", Spec: &argonv1.AppSpec{}})
 			return err
 		},
 	} {

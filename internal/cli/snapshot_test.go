@@ -20,17 +20,17 @@ func (f *fakeAPI) note(format string, args ...any) {
 	f.asked = append(f.asked, fmt.Sprintf(format, args...))
 }
 
-func (f *fakeAPI) CreateSnapshot(_ context.Context, r *connect.Request[argonv1.CreateSnapshotRequest]) (*connect.Response[argonv1.CreateSnapshotResponse], error) {
-	f.note("create %q %q %s %v", r.Msg.GetVolume(), r.Msg.GetMachine(), r.Msg.GetName(), r.Msg.GetLabels())
+func (f *fakeAPI) CreateSnapshot(_ context.Context, r *argonv1.CreateSnapshotRequest) (*argonv1.CreateSnapshotResponse, error) {
+	f.note("create %q %q %s %v", r.GetVolume(), r.GetMachine(), r.GetName(), r.GetLabels())
 	return respond(&argonv1.CreateSnapshotResponse{Snapshots: []*argonv1.SnapshotView{snapshot1}})
 }
 
-func (f *fakeAPI) ListSnapshots(_ context.Context, r *connect.Request[argonv1.ListSnapshotsRequest]) (*connect.Response[argonv1.ListSnapshotsResponse], error) {
-	f.note("list %q %q", r.Msg.GetVolume(), r.Msg.GetMachine())
+func (f *fakeAPI) ListSnapshots(_ context.Context, r *argonv1.ListSnapshotsRequest) (*argonv1.ListSnapshotsResponse, error) {
+	f.note("list %q %q", r.GetVolume(), r.GetMachine())
 	return respond(&argonv1.ListSnapshotsResponse{Snapshots: []*argonv1.SnapshotView{snapshot1}})
 }
 
-func (f *fakeAPI) GetSnapshot(context.Context, *connect.Request[argonv1.GetSnapshotRequest]) (*connect.Response[argonv1.GetSnapshotResponse], error) {
+func (f *fakeAPI) GetSnapshot(context.Context, *argonv1.GetSnapshotRequest) (*argonv1.GetSnapshotResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.busy--; f.busy < 0 {
@@ -39,30 +39,30 @@ func (f *fakeAPI) GetSnapshot(context.Context, *connect.Request[argonv1.GetSnaps
 	return respond(&argonv1.GetSnapshotResponse{Snapshot: snapshot1})
 }
 
-func (f *fakeAPI) RemoveSnapshot(_ context.Context, r *connect.Request[argonv1.RemoveSnapshotRequest]) (*connect.Response[argonv1.RemoveSnapshotResponse], error) {
-	f.note("remove %q %q %s %v", r.Msg.GetVolume(), r.Msg.GetMachine(), r.Msg.GetName(), r.Msg.GetFlatten())
+func (f *fakeAPI) RemoveSnapshot(_ context.Context, r *argonv1.RemoveSnapshotRequest) (*argonv1.RemoveSnapshotResponse, error) {
+	f.note("remove %q %q %s %v", r.GetVolume(), r.GetMachine(), r.GetName(), r.GetFlatten())
 	res := &argonv1.RemoveSnapshotResponse{}
-	if r.Msg.GetFlatten() {
+	if r.GetFlatten() {
 		res.WaitsFor = []string{"test"}
 	}
 	return respond(res)
 }
 
-func (f *fakeAPI) RollBack(_ context.Context, r *connect.Request[argonv1.RollBackRequest]) (*connect.Response[argonv1.RollBackResponse], error) {
-	f.note("rollback %q %q %s", r.Msg.GetVolume(), r.Msg.GetMachine(), r.Msg.GetName())
+func (f *fakeAPI) RollBack(_ context.Context, r *argonv1.RollBackRequest) (*argonv1.RollBackResponse, error) {
+	f.note("rollback %q %q %s", r.GetVolume(), r.GetMachine(), r.GetName())
 	return respond(&argonv1.RollBackResponse{Volumes: []*argonv1.VolumeView{volume1}})
 }
 
-func (f *fakeAPI) ResizeVolume(_ context.Context, r *connect.Request[argonv1.ResizeVolumeRequest]) (*connect.Response[argonv1.ResizeVolumeResponse], error) {
-	f.note("resize %s %d", r.Msg.GetName(), r.Msg.GetSizeBytes())
+func (f *fakeAPI) ResizeVolume(_ context.Context, r *argonv1.ResizeVolumeRequest) (*argonv1.ResizeVolumeResponse, error) {
+	f.note("resize %s %d", r.GetName(), r.GetSizeBytes())
 	return respond(&argonv1.ResizeVolumeResponse{Volume: volume1})
 }
 
-func (f *fakeAPI) FlattenVolume(context.Context, *connect.Request[argonv1.FlattenVolumeRequest]) (*connect.Response[argonv1.FlattenVolumeResponse], error) {
+func (f *fakeAPI) FlattenVolume(context.Context, *argonv1.FlattenVolumeRequest) (*argonv1.FlattenVolumeResponse, error) {
 	return respond(&argonv1.FlattenVolumeResponse{Volume: volume1})
 }
 
-func (f *fakeAPI) ScrubVolume(context.Context, *connect.Request[argonv1.ScrubVolumeRequest]) (*connect.Response[argonv1.ScrubVolumeResponse], error) {
+func (f *fakeAPI) ScrubVolume(context.Context, *argonv1.ScrubVolumeRequest) (*argonv1.ScrubVolumeResponse, error) {
 	return respond(&argonv1.ScrubVolumeResponse{Volume: volume1, Number: 5})
 }
 

@@ -15,7 +15,6 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/supportops"
@@ -126,9 +125,9 @@ func TestSupportOfStoppedServer(t *testing.T) {
 	}
 }
 
-func (f *fakeAPI) GetSupportBundle(ctx context.Context, r *connect.Request[argonv1.GetSupportBundleRequest], s *connect.ServerStream[argonv1.GetSupportBundleResponse]) error {
+func (f *fakeAPI) GetSupportBundle(ctx context.Context, r *argonv1.GetSupportBundleRequest, s *connect.ServerStream[argonv1.GetSupportBundleResponse]) error {
 	status := func(ctx context.Context) (*argonv1.StatusResponse, error) {
-		return client.Call(ctx, f.Status, &argonv1.StatusRequest{})
+		return f.Status(ctx, &argonv1.StatusRequest{})
 	}
-	return supportops.Collector{Status: status, Diagnose: diagnose, Now: time.Now}.GetSupportBundle(ctx, r.Msg, s)
+	return supportops.Collector{Status: status, Diagnose: diagnose, Now: time.Now}.GetSupportBundle(ctx, r, s)
 }

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"connectrpc.com/connect"
 	"github.com/rogpeppe/go-internal/testscript"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -104,7 +103,7 @@ func writes(ts *testscript.TestScript, _ bool, args []string) {
 	defer c.Close()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	stream, err := c.Volumes.ConnectVolume(ctx, connect.NewRequest(&argonv1.ConnectVolumeRequest{Name: args[0]}))
+	stream, err := c.Volumes.ConnectVolume(ctx, &argonv1.ConnectVolumeRequest{Name: args[0]})
 	ts.Check(err)
 	for stream.Receive() && stream.Msg().GetUri() == "" {
 	}

@@ -197,24 +197,20 @@ type admissionService struct {
 	member *Member
 }
 
-func (a admissionService) Admit(ctx context.Context, req *connect.Request[argonv1.AdmitRequest]) (*connect.Response[argonv1.AdmitResponse], error) {
-	res, err := a.member.Admission.Admit(ctx, req.Msg)
+func (a admissionService) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
+	res, err := a.member.Admission.Admit(ctx, req)
 	if err != nil {
 		return nil, connect.NewError(connect.CodePermissionDenied, err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
-func (a admissionService) RenewCertificate(ctx context.Context, req *connect.Request[argonv1.RenewCertificateRequest]) (*connect.Response[argonv1.RenewCertificateResponse], error) {
-	res, err := a.member.Issuer.Renew(ctx, req.Msg)
-	if err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(res), nil
+func (a admissionService) RenewCertificate(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error) {
+	return a.member.Issuer.Renew(ctx, req)
 }
 
 // BackupCluster serves the automatic backups of non-voting servers.
-func (a admissionService) BackupCluster(ctx context.Context, _ *connect.Request[argonv1.BackupClusterRequest], to *connect.ServerStream[argonv1.BackupClusterResponse]) error {
+func (a admissionService) BackupCluster(ctx context.Context, _ *argonv1.BackupClusterRequest, to *connect.ServerStream[argonv1.BackupClusterResponse]) error {
 	return a.member.Backups.Backup(ctx, true, func(b []byte) error { return to.Send(&argonv1.BackupClusterResponse{Data: b}) })
 }
 
@@ -226,20 +222,20 @@ type discoveryService struct {
 
 type peerKey struct{}
 
-func (i discoveryService) Introduce(ctx context.Context, req *connect.Request[argonv1.IntroduceRequest]) (*connect.Response[argonv1.IntroduceResponse], error) {
+func (i discoveryService) Introduce(ctx context.Context, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
 	who, err := pki.PeerIdentity(*ctx.Value(peerKey{}).(*tls.ConnectionState))
 	if err != nil {
 		return nil, err
 	}
-	res, err := i.member.Discovery.Introduce(who, req.Msg)
+	res, err := i.member.Discovery.Introduce(who, req)
 	if err != nil {
 		return nil, connect.NewError(connect.CodePermissionDenied, err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // follow streams the catalog from another server, as a confined server must.
-func (s *testServer) follow(ctx context.Context, at *argonv1.Server) catalog.Stream {
+func (s *testServer) follow(ctx context.Context, at *argonv1.Server) (catalog.Stream, error) {
 	transport := &http.Transport{TLSClientConfig: s.member.ClientTLS(at.GetMeta().GetId()), ForceAttemptHTTP2: true, DisableKeepAlives: true}
 	api := &http.Client{Transport: client.WithCancellation(transport)}
 	return argonv1connect.NewCatalogServiceClient(api, "https://"+identity.EndpointOf(at).APIAddress()).FollowCatalog(ctx)

@@ -137,7 +137,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	m.dataAddress = own.GetDataAddress()
 	m.view = catalog.NewView(m.store, s.Log).From(catalog.Source{
 		ServerID: id, Whole: s.candidate().HoldsWhole,
-		Follow: func(ctx context.Context, at *argonv1.Server) catalog.Stream { return m.peers.Follow(ctx, at) },
+		Follow: func(ctx context.Context, at *argonv1.Server) (catalog.Stream, error) { return m.peers.Follow(ctx, at) },
 	})
 	m.observer = controller.NewObserver(m.view, time.Now).With(controller.Liveness{Held: s.member.Lease.Held, Late: s.member.LateServers, Probe: s.member.Probe})
 	m.events = catalog.NewEventQueue(id, m.store.Events, s.Log)

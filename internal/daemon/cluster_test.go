@@ -129,14 +129,14 @@ func (c *realCluster) join(roles ...argonv1.Role) *realServer {
 }
 
 // callUntil retries an RPC until the server is available and the response satisfies wanted.
-func callUntil[Req, Res any](t *testing.T, call func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req, wanted func(*Res) bool) *Res {
+func callUntil[Req, Res any](t *testing.T, call func(context.Context, *Req) (*Res, error), req *Req, wanted func(*Res) bool) *Res {
 	t.Helper()
 	for {
-		res, err := call(t.Context(), connect.NewRequest(req))
+		res, err := call(t.Context(), req)
 		var away *client.UnreachableError
 		switch {
-		case err == nil && wanted(res.Msg):
-			return res.Msg
+		case err == nil && wanted(res):
+			return res
 		case err != nil && !errors.As(err, &away) && connect.CodeOf(err) != connect.CodeUnavailable:
 			t.Fatal(err)
 		}
@@ -277,7 +277,7 @@ func countVoters(r *argonv1.ListServersResponse) int {
 // volumesKnown returns the names of the volumes whose records the server holds locally.
 func volumesKnown(t *testing.T, s *realServer) []string {
 	t.Helper()
-	stream, err := s.Servers.Diagnose(t.Context(), connect.NewRequest(&argonv1.DiagnoseRequest{Records: true}))
+	stream, err := s.Servers.Diagnose(t.Context(), &argonv1.DiagnoseRequest{Records: true})
 	must(t, err)
 	defer stream.Close()
 	var file string

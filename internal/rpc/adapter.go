@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"context"
-	"net/http"
 	"time"
 
 	"connectrpc.com/connect"
@@ -27,26 +26,22 @@ import (
 // returns an error if this server cannot run the operation yet.
 
 // unary runs an operation that has one request and one response.
-func unary[S, Req, Res any](ctx context.Context, req *connect.Request[Req], service func() (S, error), op func(S, context.Context, *Req) (*Res, error)) (*connect.Response[Res], error) {
+func unary[S, Req, Res any](ctx context.Context, req *Req, service func() (S, error), op func(S, context.Context, *Req) (*Res, error)) (*Res, error) {
 	s, err := service()
 	if err != nil {
 		return nil, err
 	}
-	res, err := op(s, markForwarded(ctx, req.Header()), req.Msg)
-	if err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(res), nil
+	return op(s, markForwarded(ctx), req)
 }
 
 // serverStream runs an operation that has one request and a stream of responses.
-func serverStream[S, Req, Res any](ctx context.Context, req *connect.Request[Req], stream *connect.ServerStream[Res], service func() (S, error), op func(S, context.Context, *Req, ops.Sender[Res]) error) error {
+func serverStream[S, Req, Res any](ctx context.Context, req *Req, stream *connect.ServerStream[Res], service func() (S, error), op func(S, context.Context, *Req, ops.Sender[Res]) error) error {
 	s, err := service()
 	if err != nil {
 		return err
 	}
 	ctx = pinRequest(ctx, req)
-	return op(s, markForwarded(ctx, req.Header()), req.Msg, callerSender[Res]{stream})
+	return op(s, markForwarded(ctx), req, callerSender[Res]{stream})
 }
 
 // bidiStream runs an operation that has a stream in each direction.
@@ -56,12 +51,19 @@ func bidiStream[S, Req, Res any](ctx context.Context, stream *connect.BidiStream
 		return err
 	}
 	ctx = pinHeader(ctx, stream.RequestHeader())
-	return op(s, markForwarded(ctx, stream.RequestHeader()), callerStream[Req, Res]{stream})
+	return op(s, markForwarded(ctx), callerStream[Req, Res]{stream})
 }
 
 // markForwarded records in the context whether another server forwarded the call.
-func markForwarded(ctx context.Context, header http.Header) context.Context {
-	return ops.WithForwarded(ctx, header.Get(forwarded) != "")
+func markForwarded(ctx context.Context) context.Context {
+	call, ok := connect.CallInfoForHandlerContext(ctx)
+	return ops.WithForwarded(ctx, ok && call.RequestHeader().Get(forwarded) != "")
+}
+
+// callInfo returns the procedure and the headers of the call whose handler received ctx.
+func callInfo(ctx context.Context) connect.CallInfo {
+	call, _ := connect.CallInfoForHandlerContext(ctx)
+	return call
 }
 
 // callerSender implements ops.Sender.

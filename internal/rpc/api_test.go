@@ -439,12 +439,17 @@ func (c *fakeConsole) Read(p []byte) (int, error) {
 }
 func (c *fakeConsole) Write(p []byte) (int, error) { return c.w.Write(p) }
 
-func call[Req, Res any](t *testing.T, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req) (*Res, error) {
-	res, err := f(t.Context(), connect.NewRequest(req))
+func call[Req, Res any](t *testing.T, f func(context.Context, *Req) (*Res, error), req *Req) (*Res, error) {
+	return f(t.Context(), req)
+}
+
+// opened returns a new bidirectional stream. Opening does not wait for the server, so it fails only if
+// the test has already canceled the context.
+func opened[Stream any](stream Stream, err error) Stream {
 	if err != nil {
-		return nil, err
+		panic(err)
 	}
-	return res.Msg, nil
+	return stream
 }
 
 func TestUnconfigured(t *testing.T) {
@@ -459,7 +464,7 @@ func TestUnconfigured(t *testing.T) {
 	wantError(t, err, connect.CodeFailedPrecondition, substr)
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: ops.MiB})
 	wantError(t, err, connect.CodeFailedPrecondition, substr)
-	stream := w.images.ImportImage(t.Context())
+	stream := opened(w.images.ImportImage(t.Context()))
 	_ = stream.Send(&argonv1.ImportImageRequest{})
 	_, err = stream.Receive()
 	wantError(t, err, connect.CodeFailedPrecondition, substr)
@@ -520,7 +525,7 @@ func TestConnect(t *testing.T) {
 	fake := &fakeVolumes{closed: make(chan struct{})}
 	w.parts.Volumes = fake
 	ctx, cancel := context.WithCancel(t.Context())
-	stream, err := w.volumes.ConnectVolume(ctx, connect.NewRequest(&argonv1.ConnectVolumeRequest{Name: "data"}))
+	stream, err := w.volumes.ConnectVolume(ctx, &argonv1.ConnectVolumeRequest{Name: "data"})
 	w.must(err)
 	if !stream.Receive() || stream.Msg().GetUri() == "" {
 		t.Fatalf("no URI: %v", stream.Err())
@@ -529,7 +534,7 @@ func TestConnect(t *testing.T) {
 	<-fake.closed // The connection is closed when its caller disconnects.
 
 	fake.err = errors.New("volume data is attached on server b")
-	stream, err = w.volumes.ConnectVolume(t.Context(), connect.NewRequest(&argonv1.ConnectVolumeRequest{Name: "data"}))
+	stream, err = w.volumes.ConnectVolume(t.Context(), &argonv1.ConnectVolumeRequest{Name: "data"})
 	w.must(err)
 	stream.Receive()
 	wantError(t, stream.Err(), connect.CodeFailedPrecondition, "attached on server b")

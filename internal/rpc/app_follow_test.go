@@ -5,8 +5,6 @@ import (
 	"log/slog"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/app/container"
@@ -57,7 +55,7 @@ func TestFollowInstanceLogs(t *testing.T) {
 		}
 	}
 	w.must(w.store.Machines.Create(t.Context(), instanceOn("1", "A", 1)))
-	stream, err := w.apps.ReadAppLog(t.Context(), connect.NewRequest(&argonv1.ReadAppLogRequest{Name: "web", Follow: true}))
+	stream, err := w.apps.ReadAppLog(t.Context(), &argonv1.ReadAppLogRequest{Name: "web", Follow: true})
 	w.must(err)
 	defer stream.Close()
 	expectLine := func(number uint32, want string) {

@@ -18,23 +18,23 @@ func TestAudit(t *testing.T) {
 	w.addClient("1", "alice")
 	alice := w.asClient("1", "alice")
 	w.must(w.store.Machines.Create(ctx, &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}}))
-	console := alice.machines.Console(ctx)
+	console := opened(alice.machines.Console(ctx))
 	w.must(console.Send(&argonv1.ConsoleRequest{Name: "web"}))
 	_, err := console.Receive()
 	w.must(err)
 	defer console.CloseResponse()
 	defer console.CloseRequest()
-	_, err = alice.machines.RemoveMachine(ctx, connect.NewRequest(&argonv1.RemoveMachineRequest{Name: "db\n"}))
+	_, err = alice.machines.RemoveMachine(ctx, &argonv1.RemoveMachineRequest{Name: "db\n"})
 	wantError(t, err, connect.CodeNotFound, "db")
 
 	var got []string
 	for req := (&argonv1.ListEventsRequest{Kind: record.AuditKind, Limit: 1}); got == nil || req.PageToken != ""; {
-		res, err := alice.events.ListEvents(ctx, connect.NewRequest(req))
-		if err != nil || len(res.Msg.GetEvents()) != 1 {
+		res, err := alice.events.ListEvents(ctx, req)
+		if err != nil || len(res.GetEvents()) != 1 {
 			t.Fatalf("%v, %v", res, err)
 		}
-		e := res.Msg.GetEvents()[0]
-		got, req.PageToken = append(got, e.GetReason()+" "+e.GetSubjectName()+" "+e.GetMessage()), res.Msg.GetNextPageToken()
+		e := res.GetEvents()[0]
+		got, req.PageToken = append(got, e.GetReason()+" "+e.GetSubjectName()+" "+e.GetMessage()), res.GetNextPageToken()
 	}
 	if want := []string{`RemoveMachine db\n requested by client alice; failed`, "Console web requested by client alice"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

@@ -191,7 +191,7 @@ func TestAdmissionIsBounded(t *testing.T) {
 	machines := argonv1connect.NewMachineServiceClient(s.Client(), s.URL)
 	_, err = call(t, machines.ListMachines, &argonv1.ListMachinesRequest{})
 	wantError(t, err, connect.CodeUnauthenticated, "[LOG_IN session]")
-	console := machines.Console(t.Context())
+	console := opened(machines.Console(t.Context()))
 	_ = console.Send(&argonv1.ConsoleRequest{Name: "m"})
 	_, err = console.Receive()
 	wantError(t, err, connect.CodeUnauthenticated, "[LOG_IN session]")

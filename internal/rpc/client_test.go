@@ -37,22 +37,22 @@ func TestRevokedClient(t *testing.T) {
 	}
 	alice, bob := w.asClient("1", "alice"), w.asClient("3", "bob")
 	status := func(who *fixture) error {
-		_, err := who.cluster.Status(t.Context(), connect.NewRequest(&argonv1.StatusRequest{}))
+		_, err := who.cluster.Status(t.Context(), &argonv1.StatusRequest{})
 		return err
 	}
 	w.must(status(alice))
 	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}}))
-	console := alice.machines.Console(t.Context())
+	console := opened(alice.machines.Console(t.Context()))
 	w.must(console.Send(&argonv1.ConsoleRequest{Name: "web"}))
 	if res, err := console.Receive(); err != nil || string(res.GetData()) != "hello" {
 		t.Fatalf("got %v, %v", res, err)
 	}
-	events, err := alice.events.WatchEvents(t.Context(), connect.NewRequest(&argonv1.WatchEventsRequest{}))
+	events, err := alice.events.WatchEvents(t.Context(), &argonv1.WatchEventsRequest{})
 	w.must(err)
 
-	res, err := bob.cluster.RevokeClient(t.Context(), connect.NewRequest(&argonv1.RevokeClientRequest{Client: "alice"}))
+	res, err := bob.cluster.RevokeClient(t.Context(), &argonv1.RevokeClientRequest{Client: "alice"})
 	w.must(err)
-	if n := len(res.Msg.GetRevoked()); n != 2 {
+	if n := len(res.GetRevoked()); n != 2 {
 		t.Errorf("%d certificates revoked, want 2", n)
 	}
 	for events.Receive() {
@@ -66,21 +66,21 @@ func TestRevokedClient(t *testing.T) {
 	wantError(t, status(alice), connect.CodePermissionDenied, "revoked")
 	w.must(status(bob))
 
-	list, err := w.cluster.ListClients(t.Context(), connect.NewRequest(&argonv1.ListClientsRequest{}))
+	list, err := w.cluster.ListClients(t.Context(), &argonv1.ListClientsRequest{})
 	w.must(err)
-	for _, c := range list.Msg.GetClients() {
+	for _, c := range list.GetClients() {
 		if revoked := c.GetRevoked() != nil; revoked != (c.GetClient() == "alice") || revoked && c.GetRevokedBy() != "client bob" {
 			t.Errorf("unexpected list entry: %v", c)
 		}
 	}
 	// A client can revoke by serial number, including its own certificate. The admin socket keeps
 	// working.
-	_, err = bob.cluster.RevokeClient(t.Context(), connect.NewRequest(&argonv1.RevokeClientRequest{Client: "3"}))
+	_, err = bob.cluster.RevokeClient(t.Context(), &argonv1.RevokeClientRequest{Client: "3"})
 	w.must(err)
 	w.must(w.view.Sync(t.Context()))
 	wantError(t, status(bob), connect.CodePermissionDenied, "revoked")
 	w.must(status(w))
-	_, err = w.cluster.RevokeClient(t.Context(), connect.NewRequest(&argonv1.RevokeClientRequest{Client: "carol"}))
+	_, err = w.cluster.RevokeClient(t.Context(), &argonv1.RevokeClientRequest{Client: "carol"})
 	wantError(t, err, connect.CodeNotFound, "[LIST client]")
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -84,7 +83,7 @@ func (a *API) authorizeObject(ctx context.Context, procedure string, request any
 		// This server holds only part of the catalog, and that part does not include the calling
 		// server's containers. Ask a voter, which holds the whole catalog.
 		voter := argonv1connect.NewImageServiceClient(&http.Client{Transport: anyVoter{p.View, a.local.Peers()}}, "https://voter")
-		_, err := voter.CheckImageAccess(ctx, connect.NewRequest(&argonv1.CheckImageAccessRequest{Id: ref.Key, ServerId: s.ConfinedTo}))
+		_, err := voter.CheckImageAccess(ctx, &argonv1.CheckImageAccessRequest{Id: ref.Key, ServerId: s.ConfinedTo})
 		return err
 	}
 	return s.ErrNotAssigned(ref)

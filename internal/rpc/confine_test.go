@@ -156,7 +156,7 @@ func (w *fixture) partialViewServer() *fixture {
 	w.must(err)
 	view := catalog.NewView(w.store, slog.New(slog.DiscardHandler)).From(catalog.Source{
 		ServerID: "C", Whole: func(*catalog.State) bool { return false },
-		Follow: func(ctx context.Context, _ *argonv1.Server) catalog.Stream {
+		Follow: func(ctx context.Context, _ *argonv1.Server) (catalog.Stream, error) {
 			return argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx)
 		},
 	})
@@ -184,7 +184,7 @@ func TestConfinedServerFetchesOnlyItsImages(t *testing.T) {
 	for name, source := range map[string]*fixture{"voter": w, "partial view": w.partialViewServer()} {
 		// The images have no files, so an authorized fetch fails with NotFound.
 		for id, want := range map[string]connect.Code{"IB": connect.CodeNotFound, "COPY": connect.CodeNotFound, "IA": connect.CodePermissionDenied} {
-			stream, err := source.as(serverB).images.FetchImage(t.Context(), connect.NewRequest(&argonv1.FetchImageRequest{Id: id}))
+			stream, err := source.as(serverB).images.FetchImage(t.Context(), &argonv1.FetchImageRequest{Id: id})
 			w.must(err)
 			if stream.Receive() || connect.CodeOf(stream.Err()) != want {
 				t.Errorf("fetch %s from %s: %v, want %v", id, name, stream.Err(), want)
@@ -212,7 +212,7 @@ func TestStreamsEndWithTheServersRights(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			defer time.AfterFunc(20*time.Second, cancel).Stop() // detects hangs
-			stream, err := w.as(tt.caller).machines.WatchMachine(ctx, connect.NewRequest(&argonv1.WatchMachineRequest{Name: "web"}))
+			stream, err := w.as(tt.caller).machines.WatchMachine(ctx, &argonv1.WatchMachineRequest{Name: "web"})
 			w.must(err)
 			defer stream.Close()
 			if !stream.Receive() {

@@ -18,7 +18,7 @@ import (
 // diagnose collects the files that a server returns.
 func (w *fixture) diagnose(req *argonv1.DiagnoseRequest) (files map[string][]byte, problems []string, err error) {
 	w.t.Helper()
-	stream, err := w.servers.Diagnose(w.t.Context(), connect.NewRequest(req))
+	stream, err := w.servers.Diagnose(w.t.Context(), req)
 	w.must(err)
 	defer stream.Close()
 	files = map[string][]byte{}

@@ -87,7 +87,7 @@ func withMachine(t *testing.T) (*fixture, *fakeGuests) {
 
 func TestDisplay(t *testing.T) {
 	w, _ := withMachine(t)
-	stream := w.machines.Display(t.Context())
+	stream := opened(w.machines.Display(t.Context()))
 	w.must(stream.Send(&argonv1.DisplayRequest{Name: "web", Data: []byte("first")}))
 	for got, want := "", "RFB 003.008\nfirst"; got != want; {
 		m, err := stream.Receive()
@@ -100,7 +100,7 @@ func TestDisplay(t *testing.T) {
 	w.must(stream.CloseResponse())
 
 	for name, code := range map[string]connect.Code{"off": connect.CodeFailedPrecondition, "none": connect.CodeNotFound} {
-		stream := w.machines.Display(t.Context())
+		stream := opened(w.machines.Display(t.Context()))
 		_ = stream.Send(&argonv1.DisplayRequest{Name: name})
 		_, err := stream.Receive()
 		wantError(t, err, code, name)
@@ -111,7 +111,7 @@ func TestDisplay(t *testing.T) {
 
 func TestScreenshot(t *testing.T) {
 	w, _ := withMachine(t)
-	stream, err := w.machines.Screenshot(t.Context(), connect.NewRequest(&argonv1.ScreenshotRequest{Name: "web"}))
+	stream, err := w.machines.Screenshot(t.Context(), &argonv1.ScreenshotRequest{Name: "web"})
 	w.must(err)
 	var got []byte
 	for stream.Receive() {
@@ -175,7 +175,7 @@ func TestQuiesce(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	thawed := make(chan struct{})
 	guests.thawed = thawed
-	stream, err := w.machines.QuiesceMachine(ctx, connect.NewRequest(&argonv1.QuiesceMachineRequest{Name: "web"}))
+	stream, err := w.machines.QuiesceMachine(ctx, &argonv1.QuiesceMachineRequest{Name: "web"})
 	w.must(err)
 	if !stream.Receive() {
 		t.Fatal(stream.Err())
@@ -185,7 +185,7 @@ func TestQuiesce(t *testing.T) {
 	_ = stream.Close()
 
 	guests.calls, guests.freeze = nil, errors.New("freeze failed")
-	stream, err = w.machines.QuiesceMachine(t.Context(), connect.NewRequest(&argonv1.QuiesceMachineRequest{Name: "web"}))
+	stream, err = w.machines.QuiesceMachine(t.Context(), &argonv1.QuiesceMachineRequest{Name: "web"})
 	w.must(err)
 	if stream.Receive() || stream.Err() == nil || strings.Join(guests.calls, " ") != "freeze thaw" {
 		t.Errorf("after a failed freeze: error %v, calls %v", stream.Err(), guests.calls)

@@ -55,7 +55,7 @@ func TestErrorDetailsReachCallers(t *testing.T) {
 	_, none := call(t, w.machines.GetMachine, &argonv1.GetMachineRequest{Name: "mail"})
 	_, runs := call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web"})
 	_, makesNoSense := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "-"})
-	images, err := w.as(serverB).images.FetchImage(t.Context(), connect.NewRequest(&argonv1.FetchImageRequest{Id: "none"}))
+	images, err := w.as(serverB).images.FetchImage(t.Context(), &argonv1.FetchImageRequest{Id: "none"})
 	w.must(err)
 	for images.Receive() {
 		t.Error("received data for a missing image")

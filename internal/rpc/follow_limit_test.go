@@ -19,7 +19,7 @@ func TestConfinedServerHasFewCatalogStreams(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	for i := range clusterops.MaxFollowStreams + 1 {
-		stream := argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx)
+		stream := opened(argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx))
 		defer func() { _, _ = stream.CloseRequest(), stream.CloseResponse() }()
 		_ = stream.Send(&argonv1.FollowCatalogRequest{}) // If Send fails, Receive returns the cause.
 		if _, err := stream.Receive(); (err == nil) != (i < clusterops.MaxFollowStreams) {

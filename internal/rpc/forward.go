@@ -191,13 +191,13 @@ func (a *API) clusterStatus(ctx context.Context) (*argonv1.StatusResponse, error
 		if err != nil {
 			return nil, err
 		}
-		req := connect.NewRequest(&argonv1.StatusRequest{})
-		req.Header().Set(callerHeader, string(who))
+		ctx, call := connect.NewClientContext(ctx)
+		call.RequestHeader().Set(callerHeader, string(who))
 		bounded, cancel := context.WithTimeout(ctx, voterStatusTimeout)
 		defer cancel()
 		voter := argonv1connect.NewClusterServiceClient(&http.Client{Transport: anyVoter{p.View, a.local.Peers()}}, "https://voter") // anyVoter replaces the host
-		if res, err := voter.Status(bounded, req); err == nil {
-			return res.Msg, nil
+		if res, err := voter.Status(bounded, &argonv1.StatusRequest{}); err == nil {
+			return res, nil
 		}
 	}
 	return clusterops.Bootstrap{Local: a.local}.Status(ctx, &argonv1.StatusRequest{})

@@ -58,7 +58,7 @@ func TestCallsThroughAVoter(t *testing.T) {
 	// B holds a partial catalog, which it streams from A.
 	view := catalog.NewView(w.store, slog.New(slog.DiscardHandler)).From(catalog.Source{
 		ServerID: "B", Whole: func(*catalog.State) bool { return false },
-		Follow: func(ctx context.Context, _ *argonv1.Server) catalog.Stream {
+		Follow: func(ctx context.Context, _ *argonv1.Server) (catalog.Stream, error) {
 			return argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx)
 		},
 	})
@@ -74,27 +74,27 @@ func TestCallsThroughAVoter(t *testing.T) {
 	handler := New(part.local, w.parts.Log).Handler()
 	part.serve(ForSocket(handler))
 
-	if _, err := part.volumes.CreateVolume(t.Context(), connect.NewRequest(&argonv1.CreateVolumeRequest{Name: "v", SizeBytes: 1 << 20, Replicas: 1})); err != nil {
+	if _, err := part.volumes.CreateVolume(t.Context(), &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: 1 << 20, Replicas: 1}); err != nil {
 		t.Fatal(err)
 	}
-	list, err := part.volumes.ListVolumes(t.Context(), connect.NewRequest(&argonv1.ListVolumesRequest{}))
-	if err != nil || len(list.Msg.GetVolumes()) != 1 {
+	list, err := part.volumes.ListVolumes(t.Context(), &argonv1.ListVolumesRequest{})
+	if err != nil || len(list.GetVolumes()) != 1 {
 		t.Errorf("ListVolumes() = %v, %v", list, err)
 	}
-	_, err = part.volumes.GetVolume(t.Context(), connect.NewRequest(&argonv1.GetVolumeRequest{Name: "x"}))
+	_, err = part.volumes.GetVolume(t.Context(), &argonv1.GetVolumeRequest{Name: "x"})
 	if connect.CodeOf(err) != connect.CodeNotFound || !strings.Contains(opstest.Describe(err), "[LIST volume]") {
 		t.Errorf("GetVolume of a missing volume: %v", err)
 	}
-	status, err := part.cluster.Status(t.Context(), connect.NewRequest(&argonv1.StatusRequest{}))
-	if err != nil || status.Msg.GetServer().GetMeta().GetName() != "b" || status.Msg.GetVolumesTotal() != 1 {
+	status, err := part.cluster.Status(t.Context(), &argonv1.StatusRequest{})
+	if err != nil || status.GetServer().GetMeta().GetName() != "b" || status.GetVolumesTotal() != 1 {
 		t.Errorf("Status() = %v, %v", status, err)
 	}
 	end()
-	status, err = part.cluster.Status(t.Context(), connect.NewRequest(&argonv1.StatusRequest{}))
-	if err != nil || status.Msg.GetServer().GetMeta().GetName() != "b" {
+	status, err = part.cluster.Status(t.Context(), &argonv1.StatusRequest{})
+	if err != nil || status.GetServer().GetMeta().GetName() != "b" {
 		t.Errorf("Status() without a voter = %v, %v", status, err)
 	}
-	_, err = part.volumes.ListVolumes(t.Context(), connect.NewRequest(&argonv1.ListVolumesRequest{}))
+	_, err = part.volumes.ListVolumes(t.Context(), &argonv1.ListVolumesRequest{})
 	if connect.CodeOf(err) != connect.CodeUnavailable {
 		t.Errorf("ListVolumes without a voter: %v, want Unavailable", err)
 	}

@@ -23,9 +23,9 @@ func TestCreateMachineFromURL(t *testing.T) {
 	}))
 	defer origin.Close()
 	create := func(name, url string) (imported bool, err error) {
-		stream, err := w.machines.CreateMachineFromUrl(t.Context(), connect.NewRequest(&argonv1.CreateMachineFromUrlRequest{
+		stream, err := w.machines.CreateMachineFromUrl(t.Context(), &argonv1.CreateMachineFromUrlRequest{
 			Url: url, Machine: &argonv1.CreateMachineRequest{Name: name, Stopped: true},
-		}))
+		})
 		w.must(err)
 		defer stream.Close()
 		var res *argonv1.CreateMachineResponse

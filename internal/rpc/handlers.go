@@ -25,47 +25,47 @@ import (
 // appHandler implements argonv1connect.AppServiceHandler.
 type appHandler struct{ api *API }
 
-func (h appHandler) CreateApp(ctx context.Context, req *connect.Request[argonv1.CreateAppRequest]) (*connect.Response[argonv1.CreateAppResponse], error) {
+func (h appHandler) CreateApp(ctx context.Context, req *argonv1.CreateAppRequest) (*argonv1.CreateAppResponse, error) {
 	return unary(ctx, req, h.api.apps, appops.Apps.CreateApp)
 }
 
-func (h appHandler) ListApps(ctx context.Context, req *connect.Request[argonv1.ListAppsRequest]) (*connect.Response[argonv1.ListAppsResponse], error) {
+func (h appHandler) ListApps(ctx context.Context, req *argonv1.ListAppsRequest) (*argonv1.ListAppsResponse, error) {
 	return unary(ctx, req, h.api.apps, appops.Apps.ListApps)
 }
 
-func (h appHandler) GetApp(ctx context.Context, req *connect.Request[argonv1.GetAppRequest]) (*connect.Response[argonv1.GetAppResponse], error) {
+func (h appHandler) GetApp(ctx context.Context, req *argonv1.GetAppRequest) (*argonv1.GetAppResponse, error) {
 	return unary(ctx, req, h.api.apps, appops.Apps.GetApp)
 }
 
-func (h appHandler) WatchApp(ctx context.Context, req *connect.Request[argonv1.WatchAppRequest], stream *connect.ServerStream[argonv1.WatchAppResponse]) error {
+func (h appHandler) WatchApp(ctx context.Context, req *argonv1.WatchAppRequest, stream *connect.ServerStream[argonv1.WatchAppResponse]) error {
 	return serverStream(ctx, req, stream, h.api.apps, appops.Apps.WatchApp)
 }
 
-func (h appHandler) SetApp(ctx context.Context, req *connect.Request[argonv1.SetAppRequest]) (*connect.Response[argonv1.SetAppResponse], error) {
+func (h appHandler) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argonv1.SetAppResponse, error) {
 	return unary(ctx, req, h.api.apps, appops.Apps.SetApp)
 }
 
-func (h appHandler) RollBackApp(ctx context.Context, req *connect.Request[argonv1.RollBackAppRequest]) (*connect.Response[argonv1.RollBackAppResponse], error) {
+func (h appHandler) RollBackApp(ctx context.Context, req *argonv1.RollBackAppRequest) (*argonv1.RollBackAppResponse, error) {
 	return unary(ctx, req, h.api.apps, appops.Apps.RollBackApp)
 }
 
-func (h appHandler) StartApp(ctx context.Context, req *connect.Request[argonv1.StartAppRequest]) (*connect.Response[argonv1.StartAppResponse], error) {
+func (h appHandler) StartApp(ctx context.Context, req *argonv1.StartAppRequest) (*argonv1.StartAppResponse, error) {
 	return unary(ctx, req, h.api.apps, appops.Apps.StartApp)
 }
 
-func (h appHandler) StopApp(ctx context.Context, req *connect.Request[argonv1.StopAppRequest]) (*connect.Response[argonv1.StopAppResponse], error) {
+func (h appHandler) StopApp(ctx context.Context, req *argonv1.StopAppRequest) (*argonv1.StopAppResponse, error) {
 	return unary(ctx, req, h.api.apps, appops.Apps.StopApp)
 }
 
-func (h appHandler) RestartApp(ctx context.Context, req *connect.Request[argonv1.RestartAppRequest]) (*connect.Response[argonv1.RestartAppResponse], error) {
+func (h appHandler) RestartApp(ctx context.Context, req *argonv1.RestartAppRequest) (*argonv1.RestartAppResponse, error) {
 	return unary(ctx, req, h.api.apps, appops.Apps.RestartApp)
 }
 
-func (h appHandler) RemoveApp(ctx context.Context, req *connect.Request[argonv1.RemoveAppRequest]) (*connect.Response[argonv1.RemoveAppResponse], error) {
+func (h appHandler) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*argonv1.RemoveAppResponse, error) {
 	return unary(ctx, req, h.api.apps, appops.Apps.RemoveApp)
 }
 
-func (h appHandler) ReadAppLog(ctx context.Context, req *connect.Request[argonv1.ReadAppLogRequest], stream *connect.ServerStream[argonv1.ReadAppLogResponse]) error {
+func (h appHandler) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest, stream *connect.ServerStream[argonv1.ReadAppLogResponse]) error {
 	return serverStream(ctx, req, stream, h.api.apps, appops.Apps.ReadAppLog)
 }
 
@@ -73,11 +73,11 @@ func (h appHandler) ExecInApp(ctx context.Context, stream *connect.BidiStream[ar
 	return bidiStream(ctx, stream, h.api.apps, appops.Apps.ExecInApp)
 }
 
-func (h appHandler) SignAppCertificate(ctx context.Context, req *connect.Request[argonv1.SignAppCertificateRequest]) (*connect.Response[argonv1.SignAppCertificateResponse], error) {
+func (h appHandler) SignAppCertificate(ctx context.Context, req *argonv1.SignAppCertificateRequest) (*argonv1.SignAppCertificateResponse, error) {
 	return unary(ctx, req, h.api.apps, appops.Apps.SignAppCertificate)
 }
 
-func (h appHandler) CreateBus(ctx context.Context, req *connect.Request[argonv1.CreateBusRequest]) (*connect.Response[argonv1.CreateBusResponse], error) {
+func (h appHandler) CreateBus(ctx context.Context, req *argonv1.CreateBusRequest) (*argonv1.CreateBusResponse, error) {
 	return unary(ctx, req, h.api.apps, appops.Apps.CreateBus)
 }
 
@@ -91,175 +91,175 @@ func (h catalogHandler) FollowCatalog(ctx context.Context, stream *connect.BidiS
 // checkpointHandler implements argonv1connect.CheckpointServiceHandler.
 type checkpointHandler struct{ api *API }
 
-func (h checkpointHandler) ListCheckpoints(ctx context.Context, req *connect.Request[argonv1.ListCheckpointsRequest]) (*connect.Response[argonv1.ListCheckpointsResponse], error) {
+func (h checkpointHandler) ListCheckpoints(ctx context.Context, req *argonv1.ListCheckpointsRequest) (*argonv1.ListCheckpointsResponse, error) {
 	return unary(ctx, req, h.api.checkpoints, machineops.Checkpoints.ListCheckpoints)
 }
 
-func (h checkpointHandler) GetCheckpoint(ctx context.Context, req *connect.Request[argonv1.GetCheckpointRequest]) (*connect.Response[argonv1.GetCheckpointResponse], error) {
+func (h checkpointHandler) GetCheckpoint(ctx context.Context, req *argonv1.GetCheckpointRequest) (*argonv1.GetCheckpointResponse, error) {
 	return unary(ctx, req, h.api.checkpoints, machineops.Checkpoints.GetCheckpoint)
 }
 
-func (h checkpointHandler) RemoveCheckpoint(ctx context.Context, req *connect.Request[argonv1.RemoveCheckpointRequest]) (*connect.Response[argonv1.RemoveCheckpointResponse], error) {
+func (h checkpointHandler) RemoveCheckpoint(ctx context.Context, req *argonv1.RemoveCheckpointRequest) (*argonv1.RemoveCheckpointResponse, error) {
 	return unary(ctx, req, h.api.checkpoints, machineops.Checkpoints.RemoveCheckpoint)
 }
 
 // clusterHandler implements argonv1connect.ClusterServiceHandler.
 type clusterHandler struct{ api *API }
 
-func (h clusterHandler) Init(ctx context.Context, req *connect.Request[argonv1.InitRequest]) (*connect.Response[argonv1.InitResponse], error) {
+func (h clusterHandler) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.InitResponse, error) {
 	return unary(ctx, req, h.api.bootstrap, clusterops.Bootstrap.Init)
 }
 
-func (h clusterHandler) Join(ctx context.Context, req *connect.Request[argonv1.JoinRequest]) (*connect.Response[argonv1.JoinResponse], error) {
+func (h clusterHandler) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.JoinResponse, error) {
 	return unary(ctx, req, h.api.bootstrap, clusterops.Bootstrap.Join)
 }
 
-func (h clusterHandler) Admit(ctx context.Context, req *connect.Request[argonv1.AdmitRequest]) (*connect.Response[argonv1.AdmitResponse], error) {
+func (h clusterHandler) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.Admit)
 }
 
-func (h clusterHandler) RenewCertificate(ctx context.Context, req *connect.Request[argonv1.RenewCertificateRequest]) (*connect.Response[argonv1.RenewCertificateResponse], error) {
+func (h clusterHandler) RenewCertificate(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.RenewCertificate)
 }
 
-func (h clusterHandler) PauseHa(ctx context.Context, req *connect.Request[argonv1.PauseHaRequest]) (*connect.Response[argonv1.PauseHaResponse], error) {
+func (h clusterHandler) PauseHa(ctx context.Context, req *argonv1.PauseHaRequest) (*argonv1.PauseHaResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.PauseHa)
 }
 
-func (h clusterHandler) ResumeHa(ctx context.Context, req *connect.Request[argonv1.ResumeHaRequest]) (*connect.Response[argonv1.ResumeHaResponse], error) {
+func (h clusterHandler) ResumeHa(ctx context.Context, req *argonv1.ResumeHaRequest) (*argonv1.ResumeHaResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.ResumeHa)
 }
 
-func (h clusterHandler) GetHa(ctx context.Context, req *connect.Request[argonv1.GetHaRequest]) (*connect.Response[argonv1.GetHaResponse], error) {
+func (h clusterHandler) GetHa(ctx context.Context, req *argonv1.GetHaRequest) (*argonv1.GetHaResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.GetHa)
 }
 
-func (h clusterHandler) RotateCa(ctx context.Context, req *connect.Request[argonv1.RotateCaRequest]) (*connect.Response[argonv1.RotateCaResponse], error) {
+func (h clusterHandler) RotateCa(ctx context.Context, req *argonv1.RotateCaRequest) (*argonv1.RotateCaResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.RotateCa)
 }
 
-func (h clusterHandler) Status(ctx context.Context, req *connect.Request[argonv1.StatusRequest]) (*connect.Response[argonv1.StatusResponse], error) {
+func (h clusterHandler) Status(ctx context.Context, req *argonv1.StatusRequest) (*argonv1.StatusResponse, error) {
 	return unary(ctx, req, h.api.bootstrap, clusterops.Bootstrap.Status)
 }
 
-func (h clusterHandler) CreateToken(ctx context.Context, req *connect.Request[argonv1.CreateTokenRequest]) (*connect.Response[argonv1.CreateTokenResponse], error) {
+func (h clusterHandler) CreateToken(ctx context.Context, req *argonv1.CreateTokenRequest) (*argonv1.CreateTokenResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.CreateToken)
 }
 
-func (h clusterHandler) ListTokens(ctx context.Context, req *connect.Request[argonv1.ListTokensRequest]) (*connect.Response[argonv1.ListTokensResponse], error) {
+func (h clusterHandler) ListTokens(ctx context.Context, req *argonv1.ListTokensRequest) (*argonv1.ListTokensResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.ListTokens)
 }
 
-func (h clusterHandler) DeleteToken(ctx context.Context, req *connect.Request[argonv1.DeleteTokenRequest]) (*connect.Response[argonv1.DeleteTokenResponse], error) {
+func (h clusterHandler) DeleteToken(ctx context.Context, req *argonv1.DeleteTokenRequest) (*argonv1.DeleteTokenResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.DeleteToken)
 }
 
-func (h clusterHandler) IssueClientCertificate(ctx context.Context, req *connect.Request[argonv1.IssueClientCertificateRequest]) (*connect.Response[argonv1.IssueClientCertificateResponse], error) {
+func (h clusterHandler) IssueClientCertificate(ctx context.Context, req *argonv1.IssueClientCertificateRequest) (*argonv1.IssueClientCertificateResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.IssueClientCertificate)
 }
 
-func (h clusterHandler) ListClients(ctx context.Context, req *connect.Request[argonv1.ListClientsRequest]) (*connect.Response[argonv1.ListClientsResponse], error) {
+func (h clusterHandler) ListClients(ctx context.Context, req *argonv1.ListClientsRequest) (*argonv1.ListClientsResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.ListClients)
 }
 
-func (h clusterHandler) RevokeClient(ctx context.Context, req *connect.Request[argonv1.RevokeClientRequest]) (*connect.Response[argonv1.RevokeClientResponse], error) {
+func (h clusterHandler) RevokeClient(ctx context.Context, req *argonv1.RevokeClientRequest) (*argonv1.RevokeClientResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.RevokeClient)
 }
 
-func (h clusterHandler) SetCluster(ctx context.Context, req *connect.Request[argonv1.SetClusterRequest]) (*connect.Response[argonv1.SetClusterResponse], error) {
+func (h clusterHandler) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest) (*argonv1.SetClusterResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.SetCluster)
 }
 
-func (h clusterHandler) SetConsoleCertificate(ctx context.Context, req *connect.Request[argonv1.SetConsoleCertificateRequest]) (*connect.Response[argonv1.SetConsoleCertificateResponse], error) {
+func (h clusterHandler) SetConsoleCertificate(ctx context.Context, req *argonv1.SetConsoleCertificateRequest) (*argonv1.SetConsoleCertificateResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.SetConsoleCertificate)
 }
 
-func (h clusterHandler) ShowBalance(ctx context.Context, req *connect.Request[argonv1.ShowBalanceRequest]) (*connect.Response[argonv1.ShowBalanceResponse], error) {
+func (h clusterHandler) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceRequest) (*argonv1.ShowBalanceResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.ShowBalance)
 }
 
-func (h clusterHandler) RunBalance(ctx context.Context, req *connect.Request[argonv1.RunBalanceRequest]) (*connect.Response[argonv1.RunBalanceResponse], error) {
+func (h clusterHandler) RunBalance(ctx context.Context, req *argonv1.RunBalanceRequest) (*argonv1.RunBalanceResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.RunBalance)
 }
 
-func (h clusterHandler) ShutDownCluster(ctx context.Context, req *connect.Request[argonv1.ShutDownClusterRequest]) (*connect.Response[argonv1.ShutDownClusterResponse], error) {
+func (h clusterHandler) ShutDownCluster(ctx context.Context, req *argonv1.ShutDownClusterRequest) (*argonv1.ShutDownClusterResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.ShutDownCluster)
 }
 
-func (h clusterHandler) CancelClusterShutdown(ctx context.Context, req *connect.Request[argonv1.CancelClusterShutdownRequest]) (*connect.Response[argonv1.CancelClusterShutdownResponse], error) {
+func (h clusterHandler) CancelClusterShutdown(ctx context.Context, req *argonv1.CancelClusterShutdownRequest) (*argonv1.CancelClusterShutdownResponse, error) {
 	return unary(ctx, req, h.api.cluster, clusterops.Cluster.CancelClusterShutdown)
 }
 
-func (h clusterHandler) BackupCluster(ctx context.Context, req *connect.Request[argonv1.BackupClusterRequest], stream *connect.ServerStream[argonv1.BackupClusterResponse]) error {
+func (h clusterHandler) BackupCluster(ctx context.Context, req *argonv1.BackupClusterRequest, stream *connect.ServerStream[argonv1.BackupClusterResponse]) error {
 	return serverStream(ctx, req, stream, h.api.cluster, clusterops.Cluster.BackupCluster)
 }
 
-func (h clusterHandler) CheckUpgrade(ctx context.Context, req *connect.Request[argonv1.CheckUpgradeRequest]) (*connect.Response[argonv1.CheckUpgradeResponse], error) {
+func (h clusterHandler) CheckUpgrade(ctx context.Context, req *argonv1.CheckUpgradeRequest) (*argonv1.CheckUpgradeResponse, error) {
 	return unary(ctx, req, h.api.bootstrap, clusterops.Bootstrap.CheckUpgrade)
 }
 
-func (h clusterHandler) Simulate(ctx context.Context, req *connect.Request[argonv1.SimulateRequest]) (*connect.Response[argonv1.SimulateResponse], error) {
+func (h clusterHandler) Simulate(ctx context.Context, req *argonv1.SimulateRequest) (*argonv1.SimulateResponse, error) {
 	return unary(ctx, req, h.api.simulator, clusterops.Simulator.Simulate)
 }
 
-func (h clusterHandler) GetSupportBundle(ctx context.Context, req *connect.Request[argonv1.GetSupportBundleRequest], stream *connect.ServerStream[argonv1.GetSupportBundleResponse]) error {
+func (h clusterHandler) GetSupportBundle(ctx context.Context, req *argonv1.GetSupportBundleRequest, stream *connect.ServerStream[argonv1.GetSupportBundleResponse]) error {
 	return serverStream(ctx, req, stream, h.api.support, supportops.Collector.GetSupportBundle)
 }
 
 // eventHandler implements argonv1connect.EventServiceHandler.
 type eventHandler struct{ api *API }
 
-func (h eventHandler) ListEvents(ctx context.Context, req *connect.Request[argonv1.ListEventsRequest]) (*connect.Response[argonv1.ListEventsResponse], error) {
+func (h eventHandler) ListEvents(ctx context.Context, req *argonv1.ListEventsRequest) (*argonv1.ListEventsResponse, error) {
 	return unary(ctx, req, h.api.events, clusterops.Events.ListEvents)
 }
 
-func (h eventHandler) WatchEvents(ctx context.Context, req *connect.Request[argonv1.WatchEventsRequest], stream *connect.ServerStream[argonv1.WatchEventsResponse]) error {
+func (h eventHandler) WatchEvents(ctx context.Context, req *argonv1.WatchEventsRequest, stream *connect.ServerStream[argonv1.WatchEventsResponse]) error {
 	return serverStream(ctx, req, stream, h.api.events, clusterops.Events.WatchEvents)
 }
 
 // firewallHandler implements argonv1connect.FirewallServiceHandler.
 type firewallHandler struct{ api *API }
 
-func (h firewallHandler) CreateFirewallRule(ctx context.Context, req *connect.Request[argonv1.CreateFirewallRuleRequest]) (*connect.Response[argonv1.CreateFirewallRuleResponse], error) {
+func (h firewallHandler) CreateFirewallRule(ctx context.Context, req *argonv1.CreateFirewallRuleRequest) (*argonv1.CreateFirewallRuleResponse, error) {
 	return unary(ctx, req, h.api.firewall, networkops.Firewall.CreateFirewallRule)
 }
 
-func (h firewallHandler) ListFirewallRules(ctx context.Context, req *connect.Request[argonv1.ListFirewallRulesRequest]) (*connect.Response[argonv1.ListFirewallRulesResponse], error) {
+func (h firewallHandler) ListFirewallRules(ctx context.Context, req *argonv1.ListFirewallRulesRequest) (*argonv1.ListFirewallRulesResponse, error) {
 	return unary(ctx, req, h.api.firewall, networkops.Firewall.ListFirewallRules)
 }
 
-func (h firewallHandler) GetFirewallRule(ctx context.Context, req *connect.Request[argonv1.GetFirewallRuleRequest]) (*connect.Response[argonv1.GetFirewallRuleResponse], error) {
+func (h firewallHandler) GetFirewallRule(ctx context.Context, req *argonv1.GetFirewallRuleRequest) (*argonv1.GetFirewallRuleResponse, error) {
 	return unary(ctx, req, h.api.firewall, networkops.Firewall.GetFirewallRule)
 }
 
-func (h firewallHandler) SetFirewallRule(ctx context.Context, req *connect.Request[argonv1.SetFirewallRuleRequest]) (*connect.Response[argonv1.SetFirewallRuleResponse], error) {
+func (h firewallHandler) SetFirewallRule(ctx context.Context, req *argonv1.SetFirewallRuleRequest) (*argonv1.SetFirewallRuleResponse, error) {
 	return unary(ctx, req, h.api.firewall, networkops.Firewall.SetFirewallRule)
 }
 
-func (h firewallHandler) RemoveFirewallRule(ctx context.Context, req *connect.Request[argonv1.RemoveFirewallRuleRequest]) (*connect.Response[argonv1.RemoveFirewallRuleResponse], error) {
+func (h firewallHandler) RemoveFirewallRule(ctx context.Context, req *argonv1.RemoveFirewallRuleRequest) (*argonv1.RemoveFirewallRuleResponse, error) {
 	return unary(ctx, req, h.api.firewall, networkops.Firewall.RemoveFirewallRule)
 }
 
 // floatingIPHandler implements argonv1connect.FloatingIPServiceHandler.
 type floatingIPHandler struct{ api *API }
 
-func (h floatingIPHandler) CreateFloatingIP(ctx context.Context, req *connect.Request[argonv1.CreateFloatingIPRequest]) (*connect.Response[argonv1.CreateFloatingIPResponse], error) {
+func (h floatingIPHandler) CreateFloatingIP(ctx context.Context, req *argonv1.CreateFloatingIPRequest) (*argonv1.CreateFloatingIPResponse, error) {
 	return unary(ctx, req, h.api.floatingIPs, networkops.FloatingIPs.CreateFloatingIP)
 }
 
-func (h floatingIPHandler) ListFloatingIPs(ctx context.Context, req *connect.Request[argonv1.ListFloatingIPsRequest]) (*connect.Response[argonv1.ListFloatingIPsResponse], error) {
+func (h floatingIPHandler) ListFloatingIPs(ctx context.Context, req *argonv1.ListFloatingIPsRequest) (*argonv1.ListFloatingIPsResponse, error) {
 	return unary(ctx, req, h.api.floatingIPs, networkops.FloatingIPs.ListFloatingIPs)
 }
 
-func (h floatingIPHandler) GetFloatingIP(ctx context.Context, req *connect.Request[argonv1.GetFloatingIPRequest]) (*connect.Response[argonv1.GetFloatingIPResponse], error) {
+func (h floatingIPHandler) GetFloatingIP(ctx context.Context, req *argonv1.GetFloatingIPRequest) (*argonv1.GetFloatingIPResponse, error) {
 	return unary(ctx, req, h.api.floatingIPs, networkops.FloatingIPs.GetFloatingIP)
 }
 
-func (h floatingIPHandler) SetFloatingIP(ctx context.Context, req *connect.Request[argonv1.SetFloatingIPRequest]) (*connect.Response[argonv1.SetFloatingIPResponse], error) {
+func (h floatingIPHandler) SetFloatingIP(ctx context.Context, req *argonv1.SetFloatingIPRequest) (*argonv1.SetFloatingIPResponse, error) {
 	return unary(ctx, req, h.api.floatingIPs, networkops.FloatingIPs.SetFloatingIP)
 }
 
-func (h floatingIPHandler) RemoveFloatingIP(ctx context.Context, req *connect.Request[argonv1.RemoveFloatingIPRequest]) (*connect.Response[argonv1.RemoveFloatingIPResponse], error) {
+func (h floatingIPHandler) RemoveFloatingIP(ctx context.Context, req *argonv1.RemoveFloatingIPRequest) (*argonv1.RemoveFloatingIPResponse, error) {
 	return unary(ctx, req, h.api.floatingIPs, networkops.FloatingIPs.RemoveFloatingIP)
 }
 
@@ -270,118 +270,118 @@ func (h imageHandler) ImportImage(ctx context.Context, stream *connect.BidiStrea
 	return bidiStream(ctx, stream, h.api.images, imageops.Images.ImportImage)
 }
 
-func (h imageHandler) ListImages(ctx context.Context, req *connect.Request[argonv1.ListImagesRequest]) (*connect.Response[argonv1.ListImagesResponse], error) {
+func (h imageHandler) ListImages(ctx context.Context, req *argonv1.ListImagesRequest) (*argonv1.ListImagesResponse, error) {
 	return unary(ctx, req, h.api.images, imageops.Images.ListImages)
 }
 
-func (h imageHandler) GetImage(ctx context.Context, req *connect.Request[argonv1.GetImageRequest]) (*connect.Response[argonv1.GetImageResponse], error) {
+func (h imageHandler) GetImage(ctx context.Context, req *argonv1.GetImageRequest) (*argonv1.GetImageResponse, error) {
 	return unary(ctx, req, h.api.images, imageops.Images.GetImage)
 }
 
-func (h imageHandler) SetImage(ctx context.Context, req *connect.Request[argonv1.SetImageRequest]) (*connect.Response[argonv1.SetImageResponse], error) {
+func (h imageHandler) SetImage(ctx context.Context, req *argonv1.SetImageRequest) (*argonv1.SetImageResponse, error) {
 	return unary(ctx, req, h.api.images, imageops.Images.SetImage)
 }
 
-func (h imageHandler) RemoveImage(ctx context.Context, req *connect.Request[argonv1.RemoveImageRequest]) (*connect.Response[argonv1.RemoveImageResponse], error) {
+func (h imageHandler) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest) (*argonv1.RemoveImageResponse, error) {
 	return unary(ctx, req, h.api.images, imageops.Images.RemoveImage)
 }
 
-func (h imageHandler) FetchImage(ctx context.Context, req *connect.Request[argonv1.FetchImageRequest], stream *connect.ServerStream[argonv1.FetchImageResponse]) error {
+func (h imageHandler) FetchImage(ctx context.Context, req *argonv1.FetchImageRequest, stream *connect.ServerStream[argonv1.FetchImageResponse]) error {
 	return serverStream(ctx, req, stream, h.api.images, imageops.Images.FetchImage)
 }
 
-func (h imageHandler) CheckImageAccess(ctx context.Context, req *connect.Request[argonv1.CheckImageAccessRequest]) (*connect.Response[argonv1.CheckImageAccessResponse], error) {
+func (h imageHandler) CheckImageAccess(ctx context.Context, req *argonv1.CheckImageAccessRequest) (*argonv1.CheckImageAccessResponse, error) {
 	return unary(ctx, req, h.api.images, imageops.Images.CheckImageAccess)
 }
 
-func (h imageHandler) CheckXenBoot(ctx context.Context, req *connect.Request[argonv1.CheckXenBootRequest]) (*connect.Response[argonv1.CheckXenBootResponse], error) {
+func (h imageHandler) CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBootRequest) (*argonv1.CheckXenBootResponse, error) {
 	return unary(ctx, req, h.api.images, imageops.Images.CheckXenBoot)
 }
 
 // machineHandler implements argonv1connect.MachineServiceHandler.
 type machineHandler struct{ api *API }
 
-func (h machineHandler) CreateMachine(ctx context.Context, req *connect.Request[argonv1.CreateMachineRequest]) (*connect.Response[argonv1.CreateMachineResponse], error) {
+func (h machineHandler) CreateMachine(ctx context.Context, req *argonv1.CreateMachineRequest) (*argonv1.CreateMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.CreateMachine)
 }
 
-func (h machineHandler) ListMachines(ctx context.Context, req *connect.Request[argonv1.ListMachinesRequest]) (*connect.Response[argonv1.ListMachinesResponse], error) {
+func (h machineHandler) ListMachines(ctx context.Context, req *argonv1.ListMachinesRequest) (*argonv1.ListMachinesResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.ListMachines)
 }
 
-func (h machineHandler) GetMachine(ctx context.Context, req *connect.Request[argonv1.GetMachineRequest]) (*connect.Response[argonv1.GetMachineResponse], error) {
+func (h machineHandler) GetMachine(ctx context.Context, req *argonv1.GetMachineRequest) (*argonv1.GetMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.GetMachine)
 }
 
-func (h machineHandler) WatchMachine(ctx context.Context, req *connect.Request[argonv1.WatchMachineRequest], stream *connect.ServerStream[argonv1.WatchMachineResponse]) error {
+func (h machineHandler) WatchMachine(ctx context.Context, req *argonv1.WatchMachineRequest, stream *connect.ServerStream[argonv1.WatchMachineResponse]) error {
 	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.WatchMachine)
 }
 
-func (h machineHandler) StartMachine(ctx context.Context, req *connect.Request[argonv1.StartMachineRequest]) (*connect.Response[argonv1.StartMachineResponse], error) {
+func (h machineHandler) StartMachine(ctx context.Context, req *argonv1.StartMachineRequest) (*argonv1.StartMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.StartMachine)
 }
 
-func (h machineHandler) StopMachine(ctx context.Context, req *connect.Request[argonv1.StopMachineRequest]) (*connect.Response[argonv1.StopMachineResponse], error) {
+func (h machineHandler) StopMachine(ctx context.Context, req *argonv1.StopMachineRequest) (*argonv1.StopMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.StopMachine)
 }
 
-func (h machineHandler) RemoveMachine(ctx context.Context, req *connect.Request[argonv1.RemoveMachineRequest]) (*connect.Response[argonv1.RemoveMachineResponse], error) {
+func (h machineHandler) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineRequest) (*argonv1.RemoveMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.RemoveMachine)
 }
 
-func (h machineHandler) MigrateMachine(ctx context.Context, req *connect.Request[argonv1.MigrateMachineRequest]) (*connect.Response[argonv1.MigrateMachineResponse], error) {
+func (h machineHandler) MigrateMachine(ctx context.Context, req *argonv1.MigrateMachineRequest) (*argonv1.MigrateMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.MigrateMachine)
 }
 
-func (h machineHandler) CancelMigration(ctx context.Context, req *connect.Request[argonv1.CancelMigrationRequest]) (*connect.Response[argonv1.CancelMigrationResponse], error) {
+func (h machineHandler) CancelMigration(ctx context.Context, req *argonv1.CancelMigrationRequest) (*argonv1.CancelMigrationResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.CancelMigration)
 }
 
-func (h machineHandler) ListMigrationTargets(ctx context.Context, req *connect.Request[argonv1.ListMigrationTargetsRequest]) (*connect.Response[argonv1.ListMigrationTargetsResponse], error) {
+func (h machineHandler) ListMigrationTargets(ctx context.Context, req *argonv1.ListMigrationTargetsRequest) (*argonv1.ListMigrationTargetsResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.ListMigrationTargets)
 }
 
-func (h machineHandler) SetCloudInit(ctx context.Context, req *connect.Request[argonv1.SetCloudInitRequest]) (*connect.Response[argonv1.SetCloudInitResponse], error) {
+func (h machineHandler) SetCloudInit(ctx context.Context, req *argonv1.SetCloudInitRequest) (*argonv1.SetCloudInitResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.SetCloudInit)
 }
 
-func (h machineHandler) SetMachine(ctx context.Context, req *connect.Request[argonv1.SetMachineRequest]) (*connect.Response[argonv1.SetMachineResponse], error) {
+func (h machineHandler) SetMachine(ctx context.Context, req *argonv1.SetMachineRequest) (*argonv1.SetMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.SetMachine)
 }
 
-func (h machineHandler) PauseMachine(ctx context.Context, req *connect.Request[argonv1.PauseMachineRequest]) (*connect.Response[argonv1.PauseMachineResponse], error) {
+func (h machineHandler) PauseMachine(ctx context.Context, req *argonv1.PauseMachineRequest) (*argonv1.PauseMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.PauseMachine)
 }
 
-func (h machineHandler) UnpauseMachine(ctx context.Context, req *connect.Request[argonv1.UnpauseMachineRequest]) (*connect.Response[argonv1.UnpauseMachineResponse], error) {
+func (h machineHandler) UnpauseMachine(ctx context.Context, req *argonv1.UnpauseMachineRequest) (*argonv1.UnpauseMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.UnpauseMachine)
 }
 
-func (h machineHandler) ResetMachine(ctx context.Context, req *connect.Request[argonv1.ResetMachineRequest]) (*connect.Response[argonv1.ResetMachineResponse], error) {
+func (h machineHandler) ResetMachine(ctx context.Context, req *argonv1.ResetMachineRequest) (*argonv1.ResetMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.ResetMachine)
 }
 
-func (h machineHandler) RestartMachine(ctx context.Context, req *connect.Request[argonv1.RestartMachineRequest]) (*connect.Response[argonv1.RestartMachineResponse], error) {
+func (h machineHandler) RestartMachine(ctx context.Context, req *argonv1.RestartMachineRequest) (*argonv1.RestartMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.RestartMachine)
 }
 
-func (h machineHandler) CopyMachine(ctx context.Context, req *connect.Request[argonv1.CopyMachineRequest]) (*connect.Response[argonv1.CopyMachineResponse], error) {
+func (h machineHandler) CopyMachine(ctx context.Context, req *argonv1.CopyMachineRequest) (*argonv1.CopyMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.CopyMachine)
 }
 
-func (h machineHandler) CheckpointMachine(ctx context.Context, req *connect.Request[argonv1.CheckpointMachineRequest]) (*connect.Response[argonv1.CheckpointMachineResponse], error) {
+func (h machineHandler) CheckpointMachine(ctx context.Context, req *argonv1.CheckpointMachineRequest) (*argonv1.CheckpointMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.CheckpointMachine)
 }
 
-func (h machineHandler) SuspendMachine(ctx context.Context, req *connect.Request[argonv1.SuspendMachineRequest]) (*connect.Response[argonv1.SuspendMachineResponse], error) {
+func (h machineHandler) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachineRequest) (*argonv1.SuspendMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.SuspendMachine)
 }
 
-func (h machineHandler) ResumeMachine(ctx context.Context, req *connect.Request[argonv1.ResumeMachineRequest]) (*connect.Response[argonv1.ResumeMachineResponse], error) {
+func (h machineHandler) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRequest) (*argonv1.ResumeMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.ResumeMachine)
 }
 
-func (h machineHandler) CloneMachine(ctx context.Context, req *connect.Request[argonv1.CloneMachineRequest]) (*connect.Response[argonv1.CloneMachineResponse], error) {
+func (h machineHandler) CloneMachine(ctx context.Context, req *argonv1.CloneMachineRequest) (*argonv1.CloneMachineResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.CloneMachine)
 }
 
@@ -389,7 +389,7 @@ func (h machineHandler) Console(ctx context.Context, stream *connect.BidiStream[
 	return bidiStream(ctx, stream, h.api.machines, machineops.Machines.Console)
 }
 
-func (h machineHandler) ReadConsoleLog(ctx context.Context, req *connect.Request[argonv1.ReadConsoleLogRequest]) (*connect.Response[argonv1.ReadConsoleLogResponse], error) {
+func (h machineHandler) ReadConsoleLog(ctx context.Context, req *argonv1.ReadConsoleLogRequest) (*argonv1.ReadConsoleLogResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.ReadConsoleLog)
 }
 
@@ -397,11 +397,11 @@ func (h machineHandler) Display(ctx context.Context, stream *connect.BidiStream[
 	return bidiStream(ctx, stream, h.api.machines, machineops.Machines.Display)
 }
 
-func (h machineHandler) Screenshot(ctx context.Context, req *connect.Request[argonv1.ScreenshotRequest], stream *connect.ServerStream[argonv1.ScreenshotResponse]) error {
+func (h machineHandler) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest, stream *connect.ServerStream[argonv1.ScreenshotResponse]) error {
 	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.Screenshot)
 }
 
-func (h machineHandler) QuiesceMachine(ctx context.Context, req *connect.Request[argonv1.QuiesceMachineRequest], stream *connect.ServerStream[argonv1.QuiesceMachineResponse]) error {
+func (h machineHandler) QuiesceMachine(ctx context.Context, req *argonv1.QuiesceMachineRequest, stream *connect.ServerStream[argonv1.QuiesceMachineResponse]) error {
 	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.QuiesceMachine)
 }
 
@@ -409,245 +409,245 @@ func (h machineHandler) ImportMachine(ctx context.Context, stream *connect.BidiS
 	return bidiStream(ctx, stream, h.api.machines, machineops.Machines.ImportMachine)
 }
 
-func (h machineHandler) ExportMachine(ctx context.Context, req *connect.Request[argonv1.ExportMachineRequest], stream *connect.ServerStream[argonv1.ExportMachineResponse]) error {
+func (h machineHandler) ExportMachine(ctx context.Context, req *argonv1.ExportMachineRequest, stream *connect.ServerStream[argonv1.ExportMachineResponse]) error {
 	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.ExportMachine)
 }
 
-func (h machineHandler) CreateMachineFromUrl(ctx context.Context, req *connect.Request[argonv1.CreateMachineFromUrlRequest], stream *connect.ServerStream[argonv1.CreateMachineFromUrlResponse]) error {
+func (h machineHandler) CreateMachineFromUrl(ctx context.Context, req *argonv1.CreateMachineFromUrlRequest, stream *connect.ServerStream[argonv1.CreateMachineFromUrlResponse]) error {
 	return serverStream(ctx, req, stream, h.api.machines, machineops.Machines.CreateMachineFromUrl)
 }
 
-func (h machineHandler) ConvertMachineDefinition(ctx context.Context, req *connect.Request[argonv1.ConvertMachineDefinitionRequest]) (*connect.Response[argonv1.ConvertMachineDefinitionResponse], error) {
+func (h machineHandler) ConvertMachineDefinition(ctx context.Context, req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
 	return unary(ctx, req, h.api.machines, machineops.Machines.ConvertMachineDefinition)
 }
 
 // networkHandler implements argonv1connect.NetworkServiceHandler.
 type networkHandler struct{ api *API }
 
-func (h networkHandler) CreateNetwork(ctx context.Context, req *connect.Request[argonv1.CreateNetworkRequest]) (*connect.Response[argonv1.CreateNetworkResponse], error) {
+func (h networkHandler) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkRequest) (*argonv1.CreateNetworkResponse, error) {
 	return unary(ctx, req, h.api.networks, networkops.Networks.CreateNetwork)
 }
 
-func (h networkHandler) ListNetworks(ctx context.Context, req *connect.Request[argonv1.ListNetworksRequest]) (*connect.Response[argonv1.ListNetworksResponse], error) {
+func (h networkHandler) ListNetworks(ctx context.Context, req *argonv1.ListNetworksRequest) (*argonv1.ListNetworksResponse, error) {
 	return unary(ctx, req, h.api.networks, networkops.Networks.ListNetworks)
 }
 
-func (h networkHandler) GetNetwork(ctx context.Context, req *connect.Request[argonv1.GetNetworkRequest]) (*connect.Response[argonv1.GetNetworkResponse], error) {
+func (h networkHandler) GetNetwork(ctx context.Context, req *argonv1.GetNetworkRequest) (*argonv1.GetNetworkResponse, error) {
 	return unary(ctx, req, h.api.networks, networkops.Networks.GetNetwork)
 }
 
-func (h networkHandler) SetNetwork(ctx context.Context, req *connect.Request[argonv1.SetNetworkRequest]) (*connect.Response[argonv1.SetNetworkResponse], error) {
+func (h networkHandler) SetNetwork(ctx context.Context, req *argonv1.SetNetworkRequest) (*argonv1.SetNetworkResponse, error) {
 	return unary(ctx, req, h.api.networks, networkops.Networks.SetNetwork)
 }
 
-func (h networkHandler) RemoveNetwork(ctx context.Context, req *connect.Request[argonv1.RemoveNetworkRequest]) (*connect.Response[argonv1.RemoveNetworkResponse], error) {
+func (h networkHandler) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkRequest) (*argonv1.RemoveNetworkResponse, error) {
 	return unary(ctx, req, h.api.networks, networkops.Networks.RemoveNetwork)
 }
 
-func (h networkHandler) TraceNetwork(ctx context.Context, req *connect.Request[argonv1.TraceNetworkRequest]) (*connect.Response[argonv1.TraceNetworkResponse], error) {
+func (h networkHandler) TraceNetwork(ctx context.Context, req *argonv1.TraceNetworkRequest) (*argonv1.TraceNetworkResponse, error) {
 	return unary(ctx, req, h.api.networks, networkops.Networks.TraceNetwork)
 }
 
 // resourceHandler implements argonv1connect.ResourceServiceHandler.
 type resourceHandler struct{ api *API }
 
-func (h resourceHandler) PlanApply(ctx context.Context, req *connect.Request[argonv1.PlanApplyRequest]) (*connect.Response[argonv1.PlanApplyResponse], error) {
+func (h resourceHandler) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (*argonv1.PlanApplyResponse, error) {
 	return unary(ctx, req, h.api.resources, apply.Service.PlanApply)
 }
 
-func (h resourceHandler) Apply(ctx context.Context, req *connect.Request[argonv1.ApplyRequest], stream *connect.ServerStream[argonv1.ApplyResponse]) error {
+func (h resourceHandler) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream *connect.ServerStream[argonv1.ApplyResponse]) error {
 	return serverStream(ctx, req, stream, h.api.resources, apply.Service.Apply)
 }
 
-func (h resourceHandler) Prune(ctx context.Context, req *connect.Request[argonv1.PruneRequest]) (*connect.Response[argonv1.PruneResponse], error) {
+func (h resourceHandler) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1.PruneResponse, error) {
 	return unary(ctx, req, h.api.resources, apply.Service.Prune)
 }
 
-func (h resourceHandler) ConvertCompose(ctx context.Context, req *connect.Request[argonv1.ConvertComposeRequest]) (*connect.Response[argonv1.ConvertComposeResponse], error) {
+func (h resourceHandler) ConvertCompose(ctx context.Context, req *argonv1.ConvertComposeRequest) (*argonv1.ConvertComposeResponse, error) {
 	return unary(ctx, req, func() (compose.Uploads, error) { return h.api.compose, nil }, compose.Uploads.Convert)
 }
 
-func (h resourceHandler) ListResources(ctx context.Context, req *connect.Request[argonv1.ListResourcesRequest]) (*connect.Response[argonv1.ListResourcesResponse], error) {
+func (h resourceHandler) ListResources(ctx context.Context, req *argonv1.ListResourcesRequest) (*argonv1.ListResourcesResponse, error) {
 	return unary(ctx, req, h.api.resources, apply.Service.ListResources)
 }
 
-func (h resourceHandler) WatchResources(ctx context.Context, req *connect.Request[argonv1.WatchResourcesRequest], stream *connect.ServerStream[argonv1.WatchResourcesResponse]) error {
+func (h resourceHandler) WatchResources(ctx context.Context, req *argonv1.WatchResourcesRequest, stream *connect.ServerStream[argonv1.WatchResourcesResponse]) error {
 	return serverStream(ctx, req, stream, h.api.resources, apply.Service.WatchResources)
 }
 
 // secretHandler implements argonv1connect.SecretServiceHandler.
 type secretHandler struct{ api *API }
 
-func (h secretHandler) SetSecret(ctx context.Context, req *connect.Request[argonv1.SetSecretRequest]) (*connect.Response[argonv1.SetSecretResponse], error) {
+func (h secretHandler) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (*argonv1.SetSecretResponse, error) {
 	return unary(ctx, req, h.api.secrets, secretops.Secrets.SetSecret)
 }
 
-func (h secretHandler) ListSecrets(ctx context.Context, req *connect.Request[argonv1.ListSecretsRequest]) (*connect.Response[argonv1.ListSecretsResponse], error) {
+func (h secretHandler) ListSecrets(ctx context.Context, req *argonv1.ListSecretsRequest) (*argonv1.ListSecretsResponse, error) {
 	return unary(ctx, req, h.api.secrets, secretops.Secrets.ListSecrets)
 }
 
-func (h secretHandler) RemoveSecret(ctx context.Context, req *connect.Request[argonv1.RemoveSecretRequest]) (*connect.Response[argonv1.RemoveSecretResponse], error) {
+func (h secretHandler) RemoveSecret(ctx context.Context, req *argonv1.RemoveSecretRequest) (*argonv1.RemoveSecretResponse, error) {
 	return unary(ctx, req, h.api.secrets, secretops.Secrets.RemoveSecret)
 }
 
-func (h secretHandler) RotateSecretKey(ctx context.Context, req *connect.Request[argonv1.RotateSecretKeyRequest], stream *connect.ServerStream[argonv1.RotateSecretKeyResponse]) error {
+func (h secretHandler) RotateSecretKey(ctx context.Context, req *argonv1.RotateSecretKeyRequest, stream *connect.ServerStream[argonv1.RotateSecretKeyResponse]) error {
 	return serverStream(ctx, req, stream, h.api.secrets, secretops.Secrets.RotateSecretKey)
 }
 
-func (h secretHandler) FetchSecretKey(ctx context.Context, req *connect.Request[argonv1.FetchSecretKeyRequest]) (*connect.Response[argonv1.FetchSecretKeyResponse], error) {
+func (h secretHandler) FetchSecretKey(ctx context.Context, req *argonv1.FetchSecretKeyRequest) (*argonv1.FetchSecretKeyResponse, error) {
 	return unary(ctx, req, h.api.secrets, secretops.Secrets.FetchSecretKey)
 }
 
-func (h secretHandler) FetchSecretValue(ctx context.Context, req *connect.Request[argonv1.FetchSecretValueRequest]) (*connect.Response[argonv1.FetchSecretValueResponse], error) {
+func (h secretHandler) FetchSecretValue(ctx context.Context, req *argonv1.FetchSecretValueRequest) (*argonv1.FetchSecretValueResponse, error) {
 	return unary(ctx, req, h.api.secrets, secretops.Secrets.FetchSecretValue)
 }
 
 // serverHandler implements argonv1connect.ServerServiceHandler.
 type serverHandler struct{ api *API }
 
-func (h serverHandler) ListServers(ctx context.Context, req *connect.Request[argonv1.ListServersRequest]) (*connect.Response[argonv1.ListServersResponse], error) {
+func (h serverHandler) ListServers(ctx context.Context, req *argonv1.ListServersRequest) (*argonv1.ListServersResponse, error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.ListServers)
 }
 
-func (h serverHandler) GetServer(ctx context.Context, req *connect.Request[argonv1.GetServerRequest]) (*connect.Response[argonv1.GetServerResponse], error) {
+func (h serverHandler) GetServer(ctx context.Context, req *argonv1.GetServerRequest) (*argonv1.GetServerResponse, error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.GetServer)
 }
 
-func (h serverHandler) RemoveServer(ctx context.Context, req *connect.Request[argonv1.RemoveServerRequest]) (*connect.Response[argonv1.RemoveServerResponse], error) {
+func (h serverHandler) RemoveServer(ctx context.Context, req *argonv1.RemoveServerRequest) (*argonv1.RemoveServerResponse, error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.RemoveServer)
 }
 
-func (h serverHandler) DrainServer(ctx context.Context, req *connect.Request[argonv1.DrainServerRequest]) (*connect.Response[argonv1.DrainServerResponse], error) {
+func (h serverHandler) DrainServer(ctx context.Context, req *argonv1.DrainServerRequest) (*argonv1.DrainServerResponse, error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.DrainServer)
 }
 
-func (h serverHandler) ActivateServer(ctx context.Context, req *connect.Request[argonv1.ActivateServerRequest]) (*connect.Response[argonv1.ActivateServerResponse], error) {
+func (h serverHandler) ActivateServer(ctx context.Context, req *argonv1.ActivateServerRequest) (*argonv1.ActivateServerResponse, error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.ActivateServer)
 }
 
-func (h serverHandler) ConfirmServerOff(ctx context.Context, req *connect.Request[argonv1.ConfirmServerOffRequest]) (*connect.Response[argonv1.ConfirmServerOffResponse], error) {
+func (h serverHandler) ConfirmServerOff(ctx context.Context, req *argonv1.ConfirmServerOffRequest) (*argonv1.ConfirmServerOffResponse, error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.ConfirmServerOff)
 }
 
-func (h serverHandler) SetServer(ctx context.Context, req *connect.Request[argonv1.SetServerRequest]) (*connect.Response[argonv1.SetServerResponse], error) {
+func (h serverHandler) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (*argonv1.SetServerResponse, error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.SetServer)
 }
 
-func (h serverHandler) SetServerRoles(ctx context.Context, req *connect.Request[argonv1.SetServerRolesRequest]) (*connect.Response[argonv1.SetServerRolesResponse], error) {
+func (h serverHandler) SetServerRoles(ctx context.Context, req *argonv1.SetServerRolesRequest) (*argonv1.SetServerRolesResponse, error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.SetServerRoles)
 }
 
-func (h serverHandler) DiscoverServers(ctx context.Context, req *connect.Request[argonv1.DiscoverServersRequest]) (*connect.Response[argonv1.DiscoverServersResponse], error) {
+func (h serverHandler) DiscoverServers(ctx context.Context, req *argonv1.DiscoverServersRequest) (*argonv1.DiscoverServersResponse, error) {
 	return unary(ctx, req, h.api.host, serverops.Host.DiscoverServers)
 }
 
-func (h serverHandler) Introduce(ctx context.Context, req *connect.Request[argonv1.IntroduceRequest]) (*connect.Response[argonv1.IntroduceResponse], error) {
+func (h serverHandler) Introduce(ctx context.Context, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
 	return unary(ctx, req, h.api.host, serverops.Host.Introduce)
 }
 
-func (h serverHandler) ReadLog(ctx context.Context, req *connect.Request[argonv1.ReadLogRequest], stream *connect.ServerStream[argonv1.ReadLogResponse]) error {
+func (h serverHandler) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest, stream *connect.ServerStream[argonv1.ReadLogResponse]) error {
 	return serverStream(ctx, req, stream, h.api.host, serverops.Host.ReadLog)
 }
 
-func (h serverHandler) Diagnose(ctx context.Context, req *connect.Request[argonv1.DiagnoseRequest], stream *connect.ServerStream[argonv1.DiagnoseResponse]) error {
+func (h serverHandler) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest, stream *connect.ServerStream[argonv1.DiagnoseResponse]) error {
 	return serverStream(ctx, req, stream, h.api.host, serverops.Host.Diagnose)
 }
 
-func (h serverHandler) FindRoute(ctx context.Context, req *connect.Request[argonv1.FindRouteRequest]) (*connect.Response[argonv1.FindRouteResponse], error) {
+func (h serverHandler) FindRoute(ctx context.Context, req *argonv1.FindRouteRequest) (*argonv1.FindRouteResponse, error) {
 	return unary(ctx, req, h.api.networks, networkops.Networks.FindRoute)
 }
 
-func (h serverHandler) GetNicCounters(ctx context.Context, req *connect.Request[argonv1.GetNicCountersRequest]) (*connect.Response[argonv1.GetNicCountersResponse], error) {
+func (h serverHandler) GetNicCounters(ctx context.Context, req *argonv1.GetNicCountersRequest) (*argonv1.GetNicCountersResponse, error) {
 	return unary(ctx, req, h.api.networks, networkops.Networks.GetNicCounters)
 }
 
-func (h serverHandler) AddDisk(ctx context.Context, req *connect.Request[argonv1.AddDiskRequest]) (*connect.Response[argonv1.AddDiskResponse], error) {
+func (h serverHandler) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.AddDisk)
 }
 
-func (h serverHandler) SetDisk(ctx context.Context, req *connect.Request[argonv1.SetDiskRequest]) (*connect.Response[argonv1.SetDiskResponse], error) {
+func (h serverHandler) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) (*argonv1.SetDiskResponse, error) {
 	return unary(ctx, req, h.api.servers, serverops.Servers.SetDisk)
 }
 
 // snapshotHandler implements argonv1connect.SnapshotServiceHandler.
 type snapshotHandler struct{ api *API }
 
-func (h snapshotHandler) CreateSnapshot(ctx context.Context, req *connect.Request[argonv1.CreateSnapshotRequest]) (*connect.Response[argonv1.CreateSnapshotResponse], error) {
+func (h snapshotHandler) CreateSnapshot(ctx context.Context, req *argonv1.CreateSnapshotRequest) (*argonv1.CreateSnapshotResponse, error) {
 	return unary(ctx, req, h.api.snapshots, volumeops.Snapshots.CreateSnapshot)
 }
 
-func (h snapshotHandler) ListSnapshots(ctx context.Context, req *connect.Request[argonv1.ListSnapshotsRequest]) (*connect.Response[argonv1.ListSnapshotsResponse], error) {
+func (h snapshotHandler) ListSnapshots(ctx context.Context, req *argonv1.ListSnapshotsRequest) (*argonv1.ListSnapshotsResponse, error) {
 	return unary(ctx, req, h.api.snapshots, volumeops.Snapshots.ListSnapshots)
 }
 
-func (h snapshotHandler) GetSnapshot(ctx context.Context, req *connect.Request[argonv1.GetSnapshotRequest]) (*connect.Response[argonv1.GetSnapshotResponse], error) {
+func (h snapshotHandler) GetSnapshot(ctx context.Context, req *argonv1.GetSnapshotRequest) (*argonv1.GetSnapshotResponse, error) {
 	return unary(ctx, req, h.api.snapshots, volumeops.Snapshots.GetSnapshot)
 }
 
-func (h snapshotHandler) RemoveSnapshot(ctx context.Context, req *connect.Request[argonv1.RemoveSnapshotRequest]) (*connect.Response[argonv1.RemoveSnapshotResponse], error) {
+func (h snapshotHandler) RemoveSnapshot(ctx context.Context, req *argonv1.RemoveSnapshotRequest) (*argonv1.RemoveSnapshotResponse, error) {
 	return unary(ctx, req, h.api.snapshots, volumeops.Snapshots.RemoveSnapshot)
 }
 
-func (h snapshotHandler) RollBack(ctx context.Context, req *connect.Request[argonv1.RollBackRequest]) (*connect.Response[argonv1.RollBackResponse], error) {
+func (h snapshotHandler) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (*argonv1.RollBackResponse, error) {
 	return unary(ctx, req, h.api.snapshots, volumeops.Snapshots.RollBack)
 }
 
 // volumeHandler implements argonv1connect.VolumeServiceHandler.
 type volumeHandler struct{ api *API }
 
-func (h volumeHandler) CreateVolume(ctx context.Context, req *connect.Request[argonv1.CreateVolumeRequest]) (*connect.Response[argonv1.CreateVolumeResponse], error) {
+func (h volumeHandler) CreateVolume(ctx context.Context, req *argonv1.CreateVolumeRequest) (*argonv1.CreateVolumeResponse, error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.CreateVolume)
 }
 
-func (h volumeHandler) ListVolumes(ctx context.Context, req *connect.Request[argonv1.ListVolumesRequest]) (*connect.Response[argonv1.ListVolumesResponse], error) {
+func (h volumeHandler) ListVolumes(ctx context.Context, req *argonv1.ListVolumesRequest) (*argonv1.ListVolumesResponse, error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.ListVolumes)
 }
 
-func (h volumeHandler) GetVolume(ctx context.Context, req *connect.Request[argonv1.GetVolumeRequest]) (*connect.Response[argonv1.GetVolumeResponse], error) {
+func (h volumeHandler) GetVolume(ctx context.Context, req *argonv1.GetVolumeRequest) (*argonv1.GetVolumeResponse, error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.GetVolume)
 }
 
-func (h volumeHandler) WatchVolume(ctx context.Context, req *connect.Request[argonv1.WatchVolumeRequest], stream *connect.ServerStream[argonv1.WatchVolumeResponse]) error {
+func (h volumeHandler) WatchVolume(ctx context.Context, req *argonv1.WatchVolumeRequest, stream *connect.ServerStream[argonv1.WatchVolumeResponse]) error {
 	return serverStream(ctx, req, stream, h.api.volumes, volumeops.Volumes.WatchVolume)
 }
 
-func (h volumeHandler) RemoveVolume(ctx context.Context, req *connect.Request[argonv1.RemoveVolumeRequest]) (*connect.Response[argonv1.RemoveVolumeResponse], error) {
+func (h volumeHandler) RemoveVolume(ctx context.Context, req *argonv1.RemoveVolumeRequest) (*argonv1.RemoveVolumeResponse, error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.RemoveVolume)
 }
 
-func (h volumeHandler) ConnectVolume(ctx context.Context, req *connect.Request[argonv1.ConnectVolumeRequest], stream *connect.ServerStream[argonv1.ConnectVolumeResponse]) error {
+func (h volumeHandler) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRequest, stream *connect.ServerStream[argonv1.ConnectVolumeResponse]) error {
 	return serverStream(ctx, req, stream, h.api.volumes, volumeops.Volumes.ConnectVolume)
 }
 
-func (h volumeHandler) PromoteReplica(ctx context.Context, req *connect.Request[argonv1.PromoteReplicaRequest]) (*connect.Response[argonv1.PromoteReplicaResponse], error) {
+func (h volumeHandler) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplicaRequest) (*argonv1.PromoteReplicaResponse, error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.PromoteReplica)
 }
 
-func (h volumeHandler) ResizeVolume(ctx context.Context, req *connect.Request[argonv1.ResizeVolumeRequest]) (*connect.Response[argonv1.ResizeVolumeResponse], error) {
+func (h volumeHandler) ResizeVolume(ctx context.Context, req *argonv1.ResizeVolumeRequest) (*argonv1.ResizeVolumeResponse, error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.ResizeVolume)
 }
 
-func (h volumeHandler) SetVolume(ctx context.Context, req *connect.Request[argonv1.SetVolumeRequest]) (*connect.Response[argonv1.SetVolumeResponse], error) {
+func (h volumeHandler) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.SetVolume)
 }
 
-func (h volumeHandler) CloneVolume(ctx context.Context, req *connect.Request[argonv1.CloneVolumeRequest]) (*connect.Response[argonv1.CloneVolumeResponse], error) {
+func (h volumeHandler) CloneVolume(ctx context.Context, req *argonv1.CloneVolumeRequest) (*argonv1.CloneVolumeResponse, error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.CloneVolume)
 }
 
-func (h volumeHandler) FlattenVolume(ctx context.Context, req *connect.Request[argonv1.FlattenVolumeRequest]) (*connect.Response[argonv1.FlattenVolumeResponse], error) {
+func (h volumeHandler) FlattenVolume(ctx context.Context, req *argonv1.FlattenVolumeRequest) (*argonv1.FlattenVolumeResponse, error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.FlattenVolume)
 }
 
-func (h volumeHandler) TrustVolume(ctx context.Context, req *connect.Request[argonv1.TrustVolumeRequest]) (*connect.Response[argonv1.TrustVolumeResponse], error) {
+func (h volumeHandler) TrustVolume(ctx context.Context, req *argonv1.TrustVolumeRequest) (*argonv1.TrustVolumeResponse, error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.TrustVolume)
 }
 
-func (h volumeHandler) ScrubVolume(ctx context.Context, req *connect.Request[argonv1.ScrubVolumeRequest]) (*connect.Response[argonv1.ScrubVolumeResponse], error) {
+func (h volumeHandler) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeRequest) (*argonv1.ScrubVolumeResponse, error) {
 	return unary(ctx, req, h.api.volumes, volumeops.Volumes.ScrubVolume)
 }
 
-func (h volumeHandler) ExportVolume(ctx context.Context, req *connect.Request[argonv1.ExportVolumeRequest], stream *connect.ServerStream[argonv1.ExportVolumeResponse]) error {
+func (h volumeHandler) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequest, stream *connect.ServerStream[argonv1.ExportVolumeResponse]) error {
 	return serverStream(ctx, req, stream, h.api.volumes, volumeops.Volumes.ExportVolume)
 }
 
@@ -658,38 +658,38 @@ func (h volumeHandler) ImportVolume(ctx context.Context, stream *connect.BidiStr
 // shareHandler implements argonv1connect.ShareServiceHandler.
 type shareHandler struct{ api *API }
 
-func (h shareHandler) CreateShare(ctx context.Context, req *connect.Request[argonv1.CreateShareRequest]) (*connect.Response[argonv1.CreateShareResponse], error) {
+func (h shareHandler) CreateShare(ctx context.Context, req *argonv1.CreateShareRequest) (*argonv1.CreateShareResponse, error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.CreateShare)
 }
 
-func (h shareHandler) ListShares(ctx context.Context, req *connect.Request[argonv1.ListSharesRequest]) (*connect.Response[argonv1.ListSharesResponse], error) {
+func (h shareHandler) ListShares(ctx context.Context, req *argonv1.ListSharesRequest) (*argonv1.ListSharesResponse, error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.ListShares)
 }
 
-func (h shareHandler) GetShare(ctx context.Context, req *connect.Request[argonv1.GetShareRequest]) (*connect.Response[argonv1.GetShareResponse], error) {
+func (h shareHandler) GetShare(ctx context.Context, req *argonv1.GetShareRequest) (*argonv1.GetShareResponse, error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.GetShare)
 }
 
-func (h shareHandler) SetShare(ctx context.Context, req *connect.Request[argonv1.SetShareRequest]) (*connect.Response[argonv1.SetShareResponse], error) {
+func (h shareHandler) SetShare(ctx context.Context, req *argonv1.SetShareRequest) (*argonv1.SetShareResponse, error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.SetShare)
 }
 
-func (h shareHandler) CreateShareSnapshot(ctx context.Context, req *connect.Request[argonv1.CreateShareSnapshotRequest]) (*connect.Response[argonv1.CreateShareSnapshotResponse], error) {
+func (h shareHandler) CreateShareSnapshot(ctx context.Context, req *argonv1.CreateShareSnapshotRequest) (*argonv1.CreateShareSnapshotResponse, error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.CreateShareSnapshot)
 }
 
-func (h shareHandler) RemoveShareSnapshot(ctx context.Context, req *connect.Request[argonv1.RemoveShareSnapshotRequest]) (*connect.Response[argonv1.RemoveShareSnapshotResponse], error) {
+func (h shareHandler) RemoveShareSnapshot(ctx context.Context, req *argonv1.RemoveShareSnapshotRequest) (*argonv1.RemoveShareSnapshotResponse, error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.RemoveShareSnapshot)
 }
 
-func (h shareHandler) MountShare(ctx context.Context, req *connect.Request[argonv1.MountShareRequest]) (*connect.Response[argonv1.MountShareResponse], error) {
+func (h shareHandler) MountShare(ctx context.Context, req *argonv1.MountShareRequest) (*argonv1.MountShareResponse, error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.MountShare)
 }
 
-func (h shareHandler) UnmountShare(ctx context.Context, req *connect.Request[argonv1.UnmountShareRequest]) (*connect.Response[argonv1.UnmountShareResponse], error) {
+func (h shareHandler) UnmountShare(ctx context.Context, req *argonv1.UnmountShareRequest) (*argonv1.UnmountShareResponse, error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.UnmountShare)
 }
 
-func (h shareHandler) RemoveShare(ctx context.Context, req *connect.Request[argonv1.RemoveShareRequest]) (*connect.Response[argonv1.RemoveShareResponse], error) {
+func (h shareHandler) RemoveShare(ctx context.Context, req *argonv1.RemoveShareRequest) (*argonv1.RemoveShareResponse, error) {
 	return unary(ctx, req, h.api.shares, shareops.Shares.RemoveShare)
 }

@@ -3,8 +3,6 @@ package rpc
 import (
 	"context"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/control/invariant"
 )
@@ -15,13 +13,13 @@ func (a *API) invariants() (invariant.Service, error) {
 }
 
 func (h clusterHandler) CheckCluster(
-	ctx context.Context, req *connect.Request[argonv1.CheckClusterRequest],
-) (*connect.Response[argonv1.CheckClusterResponse], error) {
+	ctx context.Context, req *argonv1.CheckClusterRequest,
+) (*argonv1.CheckClusterResponse, error) {
 	return unary(ctx, req, h.api.invariants, invariant.Service.CheckCluster)
 }
 
 func (h serverHandler) GetHostResources(
-	ctx context.Context, req *connect.Request[argonv1.GetHostResourcesRequest],
-) (*connect.Response[argonv1.GetHostResourcesResponse], error) {
+	ctx context.Context, req *argonv1.GetHostResourcesRequest,
+) (*argonv1.GetHostResourcesResponse, error) {
 	return unary(ctx, req, h.api.invariants, invariant.Service.GetHostResources)
 }

@@ -3,8 +3,6 @@ package rpc
 import (
 	"context"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/control/ops/deviceops"
 )
@@ -17,26 +15,26 @@ func (a *API) devicePools() (deviceops.Pools, error) {
 	return deviceops.Pools{Parts: p}, err
 }
 
-func (h devicePoolHandler) CreateDevicePool(ctx context.Context, req *connect.Request[argonv1.CreateDevicePoolRequest]) (*connect.Response[argonv1.CreateDevicePoolResponse], error) {
+func (h devicePoolHandler) CreateDevicePool(ctx context.Context, req *argonv1.CreateDevicePoolRequest) (*argonv1.CreateDevicePoolResponse, error) {
 	return unary(ctx, req, h.api.devicePools, deviceops.Pools.CreateDevicePool)
 }
 
-func (h devicePoolHandler) ListDevicePools(ctx context.Context, req *connect.Request[argonv1.ListDevicePoolsRequest]) (*connect.Response[argonv1.ListDevicePoolsResponse], error) {
+func (h devicePoolHandler) ListDevicePools(ctx context.Context, req *argonv1.ListDevicePoolsRequest) (*argonv1.ListDevicePoolsResponse, error) {
 	return unary(ctx, req, h.api.devicePools, deviceops.Pools.ListDevicePools)
 }
 
-func (h devicePoolHandler) GetDevicePool(ctx context.Context, req *connect.Request[argonv1.GetDevicePoolRequest]) (*connect.Response[argonv1.GetDevicePoolResponse], error) {
+func (h devicePoolHandler) GetDevicePool(ctx context.Context, req *argonv1.GetDevicePoolRequest) (*argonv1.GetDevicePoolResponse, error) {
 	return unary(ctx, req, h.api.devicePools, deviceops.Pools.GetDevicePool)
 }
 
-func (h devicePoolHandler) SetDevicePool(ctx context.Context, req *connect.Request[argonv1.SetDevicePoolRequest]) (*connect.Response[argonv1.SetDevicePoolResponse], error) {
+func (h devicePoolHandler) SetDevicePool(ctx context.Context, req *argonv1.SetDevicePoolRequest) (*argonv1.SetDevicePoolResponse, error) {
 	return unary(ctx, req, h.api.devicePools, deviceops.Pools.SetDevicePool)
 }
 
-func (h devicePoolHandler) RemoveDevicePool(ctx context.Context, req *connect.Request[argonv1.RemoveDevicePoolRequest]) (*connect.Response[argonv1.RemoveDevicePoolResponse], error) {
+func (h devicePoolHandler) RemoveDevicePool(ctx context.Context, req *argonv1.RemoveDevicePoolRequest) (*argonv1.RemoveDevicePoolResponse, error) {
 	return unary(ctx, req, h.api.devicePools, deviceops.Pools.RemoveDevicePool)
 }
 
-func (h devicePoolHandler) ListHostDevices(ctx context.Context, req *connect.Request[argonv1.ListHostDevicesRequest]) (*connect.Response[argonv1.ListHostDevicesResponse], error) {
+func (h devicePoolHandler) ListHostDevices(ctx context.Context, req *argonv1.ListHostDevicesRequest) (*argonv1.ListHostDevicesResponse, error) {
 	return unary(ctx, req, h.api.devicePools, deviceops.Pools.ListHostDevices)
 }

@@ -3,8 +3,6 @@ package rpc
 import (
 	"context"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/control/ops/notifierops"
 )
@@ -17,26 +15,26 @@ func (a *API) notifiers() (notifierops.Notifiers, error) {
 	return notifierops.Notifiers{Parts: p}, err
 }
 
-func (h notifierHandler) CreateNotifier(ctx context.Context, req *connect.Request[argonv1.CreateNotifierRequest]) (*connect.Response[argonv1.CreateNotifierResponse], error) {
+func (h notifierHandler) CreateNotifier(ctx context.Context, req *argonv1.CreateNotifierRequest) (*argonv1.CreateNotifierResponse, error) {
 	return unary(ctx, req, h.api.notifiers, notifierops.Notifiers.CreateNotifier)
 }
 
-func (h notifierHandler) ListNotifiers(ctx context.Context, req *connect.Request[argonv1.ListNotifiersRequest]) (*connect.Response[argonv1.ListNotifiersResponse], error) {
+func (h notifierHandler) ListNotifiers(ctx context.Context, req *argonv1.ListNotifiersRequest) (*argonv1.ListNotifiersResponse, error) {
 	return unary(ctx, req, h.api.notifiers, notifierops.Notifiers.ListNotifiers)
 }
 
-func (h notifierHandler) GetNotifier(ctx context.Context, req *connect.Request[argonv1.GetNotifierRequest]) (*connect.Response[argonv1.GetNotifierResponse], error) {
+func (h notifierHandler) GetNotifier(ctx context.Context, req *argonv1.GetNotifierRequest) (*argonv1.GetNotifierResponse, error) {
 	return unary(ctx, req, h.api.notifiers, notifierops.Notifiers.GetNotifier)
 }
 
-func (h notifierHandler) SetNotifier(ctx context.Context, req *connect.Request[argonv1.SetNotifierRequest]) (*connect.Response[argonv1.SetNotifierResponse], error) {
+func (h notifierHandler) SetNotifier(ctx context.Context, req *argonv1.SetNotifierRequest) (*argonv1.SetNotifierResponse, error) {
 	return unary(ctx, req, h.api.notifiers, notifierops.Notifiers.SetNotifier)
 }
 
-func (h notifierHandler) RemoveNotifier(ctx context.Context, req *connect.Request[argonv1.RemoveNotifierRequest]) (*connect.Response[argonv1.RemoveNotifierResponse], error) {
+func (h notifierHandler) RemoveNotifier(ctx context.Context, req *argonv1.RemoveNotifierRequest) (*argonv1.RemoveNotifierResponse, error) {
 	return unary(ctx, req, h.api.notifiers, notifierops.Notifiers.RemoveNotifier)
 }
 
-func (h notifierHandler) TestNotifier(ctx context.Context, req *connect.Request[argonv1.TestNotifierRequest]) (*connect.Response[argonv1.TestNotifierResponse], error) {
+func (h notifierHandler) TestNotifier(ctx context.Context, req *argonv1.TestNotifierRequest) (*argonv1.TestNotifierResponse, error) {
 	return unary(ctx, req, h.api.notifiers, notifierops.Notifiers.TestNotifier)
 }

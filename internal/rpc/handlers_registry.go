@@ -9,22 +9,22 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 )
 
-func (h imageHandler) PullImage(ctx context.Context, req *connect.Request[argonv1.PullImageRequest], stream *connect.ServerStream[argonv1.PullImageResponse]) error {
+func (h imageHandler) PullImage(ctx context.Context, req *argonv1.PullImageRequest, stream *connect.ServerStream[argonv1.PullImageResponse]) error {
 	return serverStream(ctx, req, stream, h.api.images, imageops.Images.PullImage)
 }
 
-func (h imageHandler) PruneImages(ctx context.Context, req *connect.Request[argonv1.PruneImagesRequest]) (*connect.Response[argonv1.PruneImagesResponse], error) {
+func (h imageHandler) PruneImages(ctx context.Context, req *argonv1.PruneImagesRequest) (*argonv1.PruneImagesResponse, error) {
 	return unary(ctx, req, h.api.images, imageops.Images.PruneImages)
 }
 
-func (h imageHandler) SetRegistry(ctx context.Context, req *connect.Request[argonv1.SetRegistryRequest]) (*connect.Response[argonv1.SetRegistryResponse], error) {
+func (h imageHandler) SetRegistry(ctx context.Context, req *argonv1.SetRegistryRequest) (*argonv1.SetRegistryResponse, error) {
 	return unary(ctx, req, h.api.images, imageops.Images.SetRegistry)
 }
 
-func (h imageHandler) ListRegistries(ctx context.Context, req *connect.Request[argonv1.ListRegistriesRequest]) (*connect.Response[argonv1.ListRegistriesResponse], error) {
+func (h imageHandler) ListRegistries(ctx context.Context, req *argonv1.ListRegistriesRequest) (*argonv1.ListRegistriesResponse, error) {
 	return unary(ctx, req, h.api.images, imageops.Images.ListRegistries)
 }
 
-func (h imageHandler) RemoveRegistry(ctx context.Context, req *connect.Request[argonv1.RemoveRegistryRequest]) (*connect.Response[argonv1.RemoveRegistryResponse], error) {
+func (h imageHandler) RemoveRegistry(ctx context.Context, req *argonv1.RemoveRegistryRequest) (*argonv1.RemoveRegistryResponse, error) {
 	return unary(ctx, req, h.api.images, imageops.Images.RemoveRegistry)
 }

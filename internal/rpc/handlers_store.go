@@ -3,8 +3,6 @@ package rpc
 import (
 	"context"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/control/ops/storeops"
 )
@@ -12,22 +10,22 @@ import (
 // storeHandler implements argonv1connect.StoreServiceHandler.
 type storeHandler struct{ api *API }
 
-func (h storeHandler) CreateStore(ctx context.Context, req *connect.Request[argonv1.CreateStoreRequest]) (*connect.Response[argonv1.CreateStoreResponse], error) {
+func (h storeHandler) CreateStore(ctx context.Context, req *argonv1.CreateStoreRequest) (*argonv1.CreateStoreResponse, error) {
 	return unary(ctx, req, h.api.stores, storeops.Stores.CreateStore)
 }
 
-func (h storeHandler) ListStores(ctx context.Context, req *connect.Request[argonv1.ListStoresRequest]) (*connect.Response[argonv1.ListStoresResponse], error) {
+func (h storeHandler) ListStores(ctx context.Context, req *argonv1.ListStoresRequest) (*argonv1.ListStoresResponse, error) {
 	return unary(ctx, req, h.api.stores, storeops.Stores.ListStores)
 }
 
-func (h storeHandler) GetStore(ctx context.Context, req *connect.Request[argonv1.GetStoreRequest]) (*connect.Response[argonv1.GetStoreResponse], error) {
+func (h storeHandler) GetStore(ctx context.Context, req *argonv1.GetStoreRequest) (*argonv1.GetStoreResponse, error) {
 	return unary(ctx, req, h.api.stores, storeops.Stores.GetStore)
 }
 
-func (h storeHandler) SetStore(ctx context.Context, req *connect.Request[argonv1.SetStoreRequest]) (*connect.Response[argonv1.SetStoreResponse], error) {
+func (h storeHandler) SetStore(ctx context.Context, req *argonv1.SetStoreRequest) (*argonv1.SetStoreResponse, error) {
 	return unary(ctx, req, h.api.stores, storeops.Stores.SetStore)
 }
 
-func (h storeHandler) RemoveStore(ctx context.Context, req *connect.Request[argonv1.RemoveStoreRequest]) (*connect.Response[argonv1.RemoveStoreResponse], error) {
+func (h storeHandler) RemoveStore(ctx context.Context, req *argonv1.RemoveStoreRequest) (*argonv1.RemoveStoreResponse, error) {
 	return unary(ctx, req, h.api.stores, storeops.Stores.RemoveStore)
 }

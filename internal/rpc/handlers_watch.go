@@ -16,6 +16,6 @@ func (a *API) watcher() (watchops.Watcher, error) {
 	return watchops.Watcher{Parts: p, Status: a.clusterStatus, Streams: &a.watchers}, err
 }
 
-func (h watchHandler) WatchCluster(ctx context.Context, req *connect.Request[argonv1.WatchClusterRequest], stream *connect.ServerStream[argonv1.WatchClusterResponse]) error {
+func (h watchHandler) WatchCluster(ctx context.Context, req *argonv1.WatchClusterRequest, stream *connect.ServerStream[argonv1.WatchClusterResponse]) error {
 	return serverStream(ctx, req, stream, h.api.watcher, watchops.Watcher.WatchCluster)
 }

@@ -14,7 +14,7 @@ func TestImageSourceHidesCredentials(t *testing.T) {
 	const source, want = "https://user:secret@example.org/a.img", "https://xxxxx@example.org/a.img"
 	w := newFixture(t)
 	upload := func(header *argonv1.ImportImageRequest_Header) (image *argonv1.Image, err error) {
-		stream := w.images.ImportImage(t.Context())
+		stream := opened(w.images.ImportImage(t.Context()))
 		defer stream.CloseResponse()
 		_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}})
 		_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Data{Data: disk(ops.MiB)}})

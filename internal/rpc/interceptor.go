@@ -28,7 +28,7 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			err = checkRequest(ctx, req.Peer(), c.request)
 		}
 		if err == nil {
-			ctx = pinRequest(ctx, req)
+			ctx = pinRequest(ctx, c.request)
 			err = panics.Catch(func() (err error) {
 				res, err = next(ctx, req)
 				return err

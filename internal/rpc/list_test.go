@@ -81,12 +81,12 @@ func listNames[Req, Res, T any, Q interface {
 }, S interface {
 	*Res
 	GetNextPageToken() string
-}](t *testing.T, method func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req Q, items func(S) []T, name func(T) string,
+}](t *testing.T, method func(context.Context, *Req) (*Res, error), req Q, items func(S) []T, name func(T) string,
 ) string {
 	t.Helper()
 	var got []string
 	pages := 0
-	counted := func(ctx context.Context, r *connect.Request[Req]) (*connect.Response[Res], error) {
+	counted := func(ctx context.Context, r *Req) (*Res, error) {
 		pages++
 		return method(ctx, r)
 	}

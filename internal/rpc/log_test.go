@@ -16,7 +16,7 @@ import (
 
 func (w *fixture) log(req *argonv1.ReadLogRequest) ([]string, error) {
 	w.t.Helper()
-	stream, err := w.servers.ReadLog(w.t.Context(), connect.NewRequest(req))
+	stream, err := w.servers.ReadLog(w.t.Context(), req)
 	w.must(err)
 	defer stream.Close()
 	var lines []string

@@ -116,13 +116,14 @@ func TestBrowserSession(t *testing.T) {
 	w.addAlice()
 	w.addRunningMachine("shop")
 	login := &argonv1.LoginRequest{Browser: true, Method: &argonv1.LoginRequest_LinkToken{LinkToken: w.link("alice")}}
-	res, err := argonv1connect.NewAuthServiceClient(w.anonymous(), w.public.URL).Login(t.Context(), connect.NewRequest(login))
+	ctx, info := connect.NewClientContext(t.Context())
+	res, err := argonv1connect.NewAuthServiceClient(w.anonymous(), w.public.URL).Login(ctx, login)
 	w.must(err)
-	cookie, err := http.ParseSetCookie(res.Header().Get("Set-Cookie"))
+	cookie, err := http.ParseSetCookie(info.ResponseHeader().Get("Set-Cookie"))
 	if w.must(err); !cookie.HttpOnly || !cookie.Secure || cookie.SameSite != http.SameSiteStrictMode {
 		t.Errorf("weak cookie %v", cookie)
 	}
-	half, cookieOnly := res.Msg.GetToken(), w.anonymous().with("Cookie", cookie.Name+"="+cookie.Value)
+	half, cookieOnly := res.GetToken(), w.anonymous().with("Cookie", cookie.Name+"="+cookie.Value)
 	page := cookieOnly.with(sessionHeader, half)
 	page.ok("WhoAmI", "{}")
 	cookieOnly.fails("unauthenticated", "WhoAmI", "{}")

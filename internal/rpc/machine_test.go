@@ -33,7 +33,7 @@ func disk(size int) []byte {
 // importImage uploads an image in chunks and returns the imported image.
 func (w *fixture) importImage(header *argonv1.ImportImageRequest_Header, data []byte) (*argonv1.Image, error) {
 	w.t.Helper()
-	stream := w.images.ImportImage(w.t.Context())
+	stream := opened(w.images.ImportImage(w.t.Context()))
 	_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}})
 	for piece := range chunks(data, 100_000) {
 		if stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Data{Data: piece}}) != nil {
@@ -85,7 +85,7 @@ func TestImages(t *testing.T) {
 	wantError(t, err, connect.CodeInvalidArgument, "https")
 
 	id := image.GetMeta().GetId()
-	stream, err := w.as(serverB).images.FetchImage(t.Context(), connect.NewRequest(&argonv1.FetchImageRequest{Id: id}))
+	stream, err := w.as(serverB).images.FetchImage(t.Context(), &argonv1.FetchImageRequest{Id: id})
 	w.must(err)
 	got := make([]byte, 2*ops.MiB)
 	for stream.Receive() {
@@ -267,10 +267,10 @@ func TestConcurrentClaims(t *testing.T) {
 }
 
 // console creates machine M on a server and opens its console.
-func (w *fixture) console(serverID string) *connect.BidiStreamForClient[argonv1.ConsoleRequest, argonv1.ConsoleResponse] {
+func (w *fixture) console(serverID string) *connect.BidiStreamForClientSimple[argonv1.ConsoleRequest, argonv1.ConsoleResponse] {
 	w.t.Helper()
 	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: serverID}}))
-	return w.machines.Console(w.t.Context())
+	return opened(w.machines.Console(w.t.Context()))
 }
 
 func TestConsole(t *testing.T) {
@@ -278,7 +278,7 @@ func TestConsole(t *testing.T) {
 	echo(t, w.console("A"))
 }
 
-func echo(t *testing.T, stream *connect.BidiStreamForClient[argonv1.ConsoleRequest, argonv1.ConsoleResponse]) {
+func echo(t *testing.T, stream *connect.BidiStreamForClientSimple[argonv1.ConsoleRequest, argonv1.ConsoleResponse]) {
 	t.Helper()
 	if err := stream.Send(&argonv1.ConsoleRequest{Name: "web"}); err != nil {
 		t.Fatal(err)
@@ -351,7 +351,7 @@ func TestConsoleUnavailable(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newFixture(t)
 			w.must(w.store.Machines.Create(t.Context(), c.machine))
-			stream := w.machines.Console(t.Context())
+			stream := opened(w.machines.Console(t.Context()))
 			_ = stream.Send(&argonv1.ConsoleRequest{Name: "web"})
 			_, err := stream.Receive()
 			wantError(t, err, c.code, c.says)
@@ -367,7 +367,7 @@ func TestEvents(t *testing.T) {
 	if err != nil || len(list.GetEvents()) != 1 || list.GetEvents()[0].GetReason() != "machine-started" {
 		t.Errorf("got %v, %v", list, err)
 	}
-	stream, err := w.events.WatchEvents(t.Context(), connect.NewRequest(&argonv1.WatchEventsRequest{Backlog: 1}))
+	stream, err := w.events.WatchEvents(t.Context(), &argonv1.WatchEventsRequest{Backlog: 1})
 	w.must(err)
 	defer stream.Close()
 	w.parts.RecordEvent(t.Context(), argonv1.Severity_SEVERITY_INFO, "image", "I", "x", "image-imported", "new")

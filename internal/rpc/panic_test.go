@@ -20,8 +20,8 @@ func (panickingMembers) Backup(context.Context, bool, func([]byte) error) error 
 func TestPanicFailsOnlyItsCall(t *testing.T) {
 	w := newFixture(t)
 	w.parts.Members = panickingMembers{w.parts.Members}
-	_, unary := w.cluster.Status(t.Context(), connect.NewRequest(&argonv1.StatusRequest{}))
-	stream, err := w.cluster.BackupCluster(t.Context(), connect.NewRequest(&argonv1.BackupClusterRequest{}))
+	_, unary := w.cluster.Status(t.Context(), &argonv1.StatusRequest{})
+	stream, err := w.cluster.BackupCluster(t.Context(), &argonv1.BackupClusterRequest{})
 	w.must(err)
 	defer stream.Close()
 	stream.Receive()
@@ -30,6 +30,6 @@ func TestPanicFailsOnlyItsCall(t *testing.T) {
 			t.Errorf("got %v, want an internal error that describes the panic", err)
 		}
 	}
-	_, err = w.volumes.ListVolumes(t.Context(), connect.NewRequest(&argonv1.ListVolumesRequest{}))
+	_, err = w.volumes.ListVolumes(t.Context(), &argonv1.ListVolumesRequest{})
 	w.must(err)
 }

@@ -115,12 +115,12 @@ type remoteMachines struct {
 	client argonv1connect.MachineServiceClient
 }
 
-func (r remoteMachines) Console(ctx context.Context) ops.PeerStream[argonv1.ConsoleRequest, argonv1.ConsoleResponse] {
-	return forwardBidiStream(ctx, r.self, r.client.Console(ctx))
+func (r remoteMachines) Console(ctx context.Context) (ops.PeerStream[argonv1.ConsoleRequest, argonv1.ConsoleResponse], error) {
+	return forwardBidiStream(ctx, r.self, r.client.Console)
 }
 
-func (r remoteMachines) Display(ctx context.Context) ops.PeerStream[argonv1.DisplayRequest, argonv1.DisplayResponse] {
-	return forwardBidiStream(ctx, r.self, r.client.Display(ctx))
+func (r remoteMachines) Display(ctx context.Context) (ops.PeerStream[argonv1.DisplayRequest, argonv1.DisplayResponse], error) {
+	return forwardBidiStream(ctx, r.self, r.client.Display)
 }
 
 func (r remoteMachines) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest) (ops.PeerResponses[argonv1.ScreenshotResponse], error) {
@@ -145,8 +145,8 @@ type remoteApps struct {
 	client argonv1connect.AppServiceClient
 }
 
-func (r remoteApps) ExecInApp(ctx context.Context) ops.PeerStream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse] {
-	return forwardBidiStream(ctx, r.self, r.client.ExecInApp(ctx))
+func (r remoteApps) ExecInApp(ctx context.Context) (ops.PeerStream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse], error) {
+	return forwardBidiStream(ctx, r.self, r.client.ExecInApp)
 }
 
 func (r remoteApps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest) (ops.PeerResponses[argonv1.ReadAppLogResponse], error) {
@@ -205,8 +205,8 @@ type remoteImages struct {
 	client argonv1connect.ImageServiceClient
 }
 
-func (r remoteImages) ImportImage(ctx context.Context) ops.PeerStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse] {
-	return forwardBidiStream(ctx, r.self, r.client.ImportImage(ctx))
+func (r remoteImages) ImportImage(ctx context.Context) (ops.PeerStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse], error) {
+	return forwardBidiStream(ctx, r.self, r.client.ImportImage)
 }
 
 func (r remoteImages) FetchImage(ctx context.Context, req *argonv1.FetchImageRequest) (ops.PeerResponses[argonv1.FetchImageResponse], error) {
@@ -224,31 +224,37 @@ func setForwarded(ctx context.Context, header http.Header, self string) {
 	writePins(ctx, header)
 }
 
-func forwardedRequest[Req any](ctx context.Context, self string, m *Req) *connect.Request[Req] {
-	req := connect.NewRequest(m)
-	setForwarded(ctx, req.Header(), self)
-	return req
+// forwarding returns the context of a forwarded call.
+func forwarding(ctx context.Context, self string) context.Context {
+	ctx, call := connect.NewClientContext(ctx)
+	setForwarded(ctx, call.RequestHeader(), self)
+	return ctx
 }
 
-func forwardUnary[Req, Res any](ctx context.Context, self string, m *Req, call func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error)) (*Res, error) {
-	res, err := call(ctx, forwardedRequest(ctx, self, m))
+func forwardUnary[Req, Res any](ctx context.Context, self string, m *Req, call func(context.Context, *Req) (*Res, error)) (*Res, error) {
+	res, err := call(forwarding(ctx, self), m)
 	if err != nil {
 		return nil, fromConnect(err)
 	}
-	return res.Msg, nil
+	return res, nil
 }
 
-func forwardServerStream[Req, Res any](ctx context.Context, self string, m *Req, call func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error)) (ops.PeerResponses[Res], error) {
-	stream, err := call(ctx, forwardedRequest(ctx, self, m))
+func forwardServerStream[Req, Res any](ctx context.Context, self string, m *Req, call func(context.Context, *Req) (*connect.ServerStreamForClient[Res], error)) (ops.PeerResponses[Res], error) {
+	stream, err := call(forwarding(ctx, self), m)
 	if err != nil {
 		return nil, fromConnect(err)
 	}
 	return remoteResponses[Res]{stream}, nil
 }
 
-func forwardBidiStream[Req, Res any](ctx context.Context, self string, stream *connect.BidiStreamForClient[Req, Res]) ops.PeerStream[Req, Res] {
-	setForwarded(ctx, stream.RequestHeader(), self)
-	return remoteStream[Req, Res]{stream}
+func forwardBidiStream[Req, Res any](
+	ctx context.Context, self string, call func(context.Context) (*connect.BidiStreamForClientSimple[Req, Res], error),
+) (ops.PeerStream[Req, Res], error) {
+	stream, err := call(forwarding(ctx, self))
+	if err != nil {
+		return nil, fromConnect(err)
+	}
+	return remoteStream[Req, Res]{stream}, nil
 }
 
 // remoteResponses implements ops.PeerResponses.
@@ -260,12 +266,14 @@ func (r remoteResponses[Res]) Err() error { return fromConnect(r.ServerStreamFor
 
 // remoteStream implements ops.PeerStream.
 type remoteStream[Req, Res any] struct {
-	*connect.BidiStreamForClient[Req, Res]
+	*connect.BidiStreamForClientSimple[Req, Res]
 }
 
-func (r remoteStream[Req, Res]) Send(m *Req) error { return fromConnect(r.BidiStreamForClient.Send(m)) }
+func (r remoteStream[Req, Res]) Send(m *Req) error {
+	return fromConnect(r.BidiStreamForClientSimple.Send(m))
+}
 
 func (r remoteStream[Req, Res]) Receive() (*Res, error) {
-	m, err := r.BidiStreamForClient.Receive()
+	m, err := r.BidiStreamForClientSimple.Receive()
 	return m, fromConnect(err)
 }

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"strings"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -21,12 +20,12 @@ import (
 const maxHeaderPins = 64
 
 // pinRequest pins each object that a request names, to the ID in the request's header if there is one.
-func pinRequest(ctx context.Context, req connect.AnyRequest) context.Context {
-	perm := permissionOf(req.Spec().Procedure)
+func pinRequest(ctx context.Context, req any) context.Context {
+	perm := permissionOf(callInfo(ctx).Spec().Procedure)
 	if !actsOnProject(perm) {
 		return ctx
 	}
-	m, ids := req.Any().(proto.Message).ProtoReflect(), readPins(req.Header())
+	m, ids := req.(proto.Message).ProtoReflect(), readPins(callInfo(ctx).RequestHeader())
 	for field, value := range m.Range {
 		if kind := kindNamedBy(field, perm); catalog.OwnedByProjects(kind) {
 			name := value.String()

@@ -46,7 +46,7 @@ func TestImportLeavesANamesakeAlone(t *testing.T) {
 	gate := &gatedVolumes{connecting: make(chan string), result: make(chan error)}
 	w.parts.Volumes = gate
 	type request = argonv1.ImportMachineRequest
-	stream := w.machines.ImportMachine(t.Context())
+	stream := opened(w.machines.ImportMachine(t.Context()))
 	machine := &argonv1.CreateMachineRequest{Name: "m"}
 	w.must(stream.Send(&request{Part: &argonv1.ImportMachineRequest_Machine{Machine: machine}}))
 	for range 2 {

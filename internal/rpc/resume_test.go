@@ -18,10 +18,10 @@ import (
 )
 
 // firstOf returns the first n responses of a stream and then cancels it.
-func firstOf[Req, Res any](t *testing.T, n int, open func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req) (list []*Res, err error) {
+func firstOf[Req, Res any](t *testing.T, n int, open func(context.Context, *Req) (*connect.ServerStreamForClient[Res], error), req *Req) (list []*Res, err error) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	stream, err := open(ctx, connect.NewRequest(req))
+	stream, err := open(ctx, req)
 	if err != nil {
 		return nil, err
 	}

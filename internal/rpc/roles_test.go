@@ -131,7 +131,7 @@ func TestRevocationEndsStreams(t *testing.T) {
 	} {
 		user := strings.ToLower(name)
 		caller := w.member(user, authz.Operator, "shop")
-		console := argonv1connect.NewMachineServiceClient(caller, w.public.URL).Console(t.Context())
+		console := opened(argonv1connect.NewMachineServiceClient(caller, w.public.URL).Console(t.Context()))
 		w.must(console.Send(&argonv1.ConsoleRequest{Name: "web"}))
 		_, err := console.Receive()
 		w.must(err)

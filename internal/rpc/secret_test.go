@@ -172,10 +172,10 @@ func TestSecretKeyIsForServers(t *testing.T) {
 			t.Errorf("%+v: %v", tt.who, err)
 		}
 	}
-	res, err := secretHandler{api}.FetchSecretKey(t.Context(), connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: st.Cluster.GetSecretKeyId()}))
-	if err != nil || len(res.Msg.GetKey()) != 32 {
+	res, err := secretHandler{api}.FetchSecretKey(t.Context(), &argonv1.FetchSecretKeyRequest{Id: st.Cluster.GetSecretKeyId()})
+	if err != nil || len(res.GetKey()) != 32 {
 		t.Errorf("FetchSecretKey = %v, %v", res, err)
 	}
-	_, err = secretHandler{api}.FetchSecretKey(t.Context(), connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: "../lock"}))
+	_, err = secretHandler{api}.FetchSecretKey(t.Context(), &argonv1.FetchSecretKeyRequest{Id: "../lock"})
 	wantError(t, err, connect.CodeNotFound, "no secret encryption key")
 }

@@ -31,7 +31,7 @@ func TestSetServer(t *testing.T) {
 		{"l", "192.0.2.7", connect.CodeFailedPrecondition, "start it with --address 192.0.2.7"},
 		{"nobody", "192.0.2.7", connect.CodeNotFound, "[LIST server]"},
 	} {
-		_, err := w.servers.SetServer(t.Context(), connect.NewRequest(&argonv1.SetServerRequest{Name: c.name, Address: c.address}))
+		_, err := w.servers.SetServer(t.Context(), &argonv1.SetServerRequest{Name: c.name, Address: c.address})
 		wantError(t, err, c.want, c.says)
 	}
 	for _, c := range []struct {
@@ -44,11 +44,11 @@ func TestSetServer(t *testing.T) {
 		{"b", "192.0.2.7", "none", connect.CodeInvalidArgument, "specify exactly one of address"},
 		{"l", "", "none", connect.CodeFailedPrecondition, "start it first"},
 	} {
-		_, err := w.servers.SetServer(t.Context(), connect.NewRequest(&argonv1.SetServerRequest{Name: c.name, Address: c.address, DataAddress: c.data}))
+		_, err := w.servers.SetServer(t.Context(), &argonv1.SetServerRequest{Name: c.name, Address: c.address, DataAddress: c.data})
 		wantError(t, err, c.want, c.says)
 	}
-	_, err := w.servers.DiscoverServers(t.Context(), connect.NewRequest(&argonv1.DiscoverServersRequest{}))
+	_, err := w.servers.DiscoverServers(t.Context(), &argonv1.DiscoverServersRequest{})
 	wantError(t, err, connect.CodeInvalidArgument, "another server")
-	_, err = w.servers.DiscoverServers(t.Context(), connect.NewRequest(&argonv1.DiscoverServersRequest{Addresses: []string{"192.0.2.7"}}))
+	_, err = w.servers.DiscoverServers(t.Context(), &argonv1.DiscoverServersRequest{Addresses: []string{"192.0.2.7"}})
 	wantError(t, err, connect.CodeUnavailable, "no server responded")
 }

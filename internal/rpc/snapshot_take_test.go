@@ -8,7 +8,6 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
@@ -138,7 +137,7 @@ func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() {
-		_, err := client.Call(ctx, machineHandler{api: api}.CopyMachine, &argonv1.CopyMachineRequest{Name: "web", Copy: "twin"})
+		_, err := machineHandler{api: api}.CopyMachine(ctx, &argonv1.CopyMachineRequest{Name: "web", Copy: "twin"})
 		done <- err
 	}()
 	if _, s := w.requestedSnapshot(); s.GetTemporaryFor().GetRunId() != "run" || s.GetTemporaryFor().GetServerId() != "A" {

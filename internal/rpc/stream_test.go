@@ -42,7 +42,7 @@ func withSnapshotData(t *testing.T) (w *fixture, fake *fakeVolumes, monday, tues
 }
 
 func (w *fixture) export(req *argonv1.ExportVolumeRequest) ([]byte, error) {
-	s, err := w.volumes.ExportVolume(w.t.Context(), connect.NewRequest(req))
+	s, err := w.volumes.ExportVolume(w.t.Context(), req)
 	w.must(err)
 	defer s.Close()
 	var b bytes.Buffer
@@ -54,7 +54,7 @@ func (w *fixture) export(req *argonv1.ExportVolumeRequest) ([]byte, error) {
 }
 
 func (w *fixture) importVolume(name string, data []byte) (*argonv1.VolumeView, error) {
-	s := w.volumes.ImportVolume(w.t.Context())
+	s := opened(w.volumes.ImportVolume(w.t.Context()))
 	_ = s.Send(&argonv1.ImportVolumeRequest{Part: &argonv1.ImportVolumeRequest_Header_{Header: &argonv1.ImportVolumeRequest_Header{Name: name}}})
 	for chunk := range slices.Chunk(data, 100_000) {
 		if s.Send(&argonv1.ImportVolumeRequest{Part: &argonv1.ImportVolumeRequest_Data{Data: chunk}}) != nil {
@@ -218,7 +218,7 @@ func flip(b []byte, at int) []byte {
 
 func TestImportInvalidInput(t *testing.T) {
 	w := newFixture(t)
-	s := w.volumes.ImportVolume(t.Context())
+	s := opened(w.volumes.ImportVolume(t.Context()))
 	_ = s.CloseRequest()
 	_, err := s.Receive()
 	wantError(t, err, connect.CodeInvalidArgument, "must start with the volume header")

@@ -17,7 +17,7 @@ import (
 // supportBundle returns the files of a bundle by path, and the items that are reported missing.
 func (w *fixture) supportBundle() (files map[string]string, missing []string) {
 	w.t.Helper()
-	stream, err := w.cluster.GetSupportBundle(w.t.Context(), connect.NewRequest(&argonv1.GetSupportBundleRequest{Directory: "d"}))
+	stream, err := w.cluster.GetSupportBundle(w.t.Context(), &argonv1.GetSupportBundleRequest{Directory: "d"})
 	w.must(err)
 	defer stream.Close()
 	var archive bytes.Buffer
@@ -67,7 +67,7 @@ func TestSupportBundle(t *testing.T) {
 	if len(missing) != 1 || !strings.Contains(missing[0], "connection refused") {
 		t.Errorf("missing = %q, want only server b", missing)
 	}
-	stream, err := w.cluster.GetSupportBundle(t.Context(), connect.NewRequest(&argonv1.GetSupportBundleRequest{Directory: "../etc"}))
+	stream, err := w.cluster.GetSupportBundle(t.Context(), &argonv1.GetSupportBundleRequest{Directory: "../etc"})
 	w.must(err)
 	defer stream.Close()
 	stream.Receive()

@@ -113,7 +113,7 @@ func TestCancelDrainTask(t *testing.T) {
 
 func TestCancelTaskOfStalledClient(t *testing.T) {
 	w := newTaskFixture(t)
-	stream := w.images.ImportImage(t.Context())
+	stream := opened(w.images.ImportImage(t.Context()))
 	defer stream.CloseResponse()
 	defer stream.CloseRequest()
 	w.must(stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: &argonv1.ImportImageRequest_Header{Name: "os"}}}))

@@ -142,11 +142,11 @@ func (a actor) try(name, format string, args ...any) (reply, error) {
 		return nil
 	}))
 	if !method.IsStreamingServer() {
-		res, err := client.Call(ctx, c.CallUnary, req)
+		res, err := c.CallUnary(ctx, connect.NewRequest(req))
 		if err != nil {
 			return "", err
 		}
-		return reply(protojson.Format(res)), nil
+		return reply(protojson.Format(res.Msg)), nil
 	}
 	stream, err := c.CallServerStream(ctx, connect.NewRequest(req))
 	if err != nil {

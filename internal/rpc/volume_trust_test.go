@@ -34,7 +34,7 @@ func TestWritersEndTrust(t *testing.T) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	client, err := w.volumes.ConnectVolume(ctx, connect.NewRequest(&argonv1.ConnectVolumeRequest{Name: "db"}))
+	client, err := w.volumes.ConnectVolume(ctx, &argonv1.ConnectVolumeRequest{Name: "db"})
 	w.must(err)
 	if !client.Receive() {
 		t.Fatal(client.Err())

@@ -15,7 +15,7 @@ import (
 
 func (w taskFixture) watchCluster() *connect.ServerStreamForClient[argonv1.WatchClusterResponse] {
 	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
-	stream, err := w.watch.WatchCluster(ctx, connect.NewRequest(&argonv1.WatchClusterRequest{}))
+	stream, err := w.watch.WatchCluster(ctx, &argonv1.WatchClusterRequest{})
 	w.t.Cleanup(cancel)
 	w.must(err)
 	w.t.Cleanup(func() { _ = stream.Close() })

@@ -15,7 +15,7 @@ func TestWatchMachine(t *testing.T) {
 	w := newFixture(t)
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}}
 	w.must(w.parts.Store.Machines.Create(t.Context(), m))
-	watch, err := w.machines.WatchMachine(t.Context(), connect.NewRequest(&argonv1.WatchMachineRequest{Name: "web"}))
+	watch, err := w.machines.WatchMachine(t.Context(), &argonv1.WatchMachineRequest{Name: "web"})
 	w.must(err)
 	defer watch.Close()
 	next := func() argonv1.MachineState {
@@ -45,7 +45,7 @@ func TestWatchMachine(t *testing.T) {
 func TestWatchVolume(t *testing.T) {
 	w := newFixture(t)
 	w.must(w.parts.Store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: "db"}}))
-	watch, err := w.volumes.WatchVolume(t.Context(), connect.NewRequest(&argonv1.WatchVolumeRequest{Name: "db"}))
+	watch, err := w.volumes.WatchVolume(t.Context(), &argonv1.WatchVolumeRequest{Name: "db"})
 	w.must(err)
 	defer watch.Close()
 	if !watch.Receive() || watch.Msg().GetVolume().GetVolume().GetMeta().GetName() != "db" {

@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 )
 
 // TestCephBackup backs up and restores RBD volumes and a share in CephFS.
@@ -24,7 +23,7 @@ func TestCephBackup(t *testing.T) {
 func (c cephShare) backUp(subject string) *argonv1.Backup {
 	c.T.Helper()
 	c.argon("backup create", subject)
-	res, err := client.Call(c.T.Context(), c.API(c.S(1)).Backups.GetBackup, &argonv1.GetBackupRequest{Name: subject})
+	res, err := c.API(c.S(1)).Backups.GetBackup(c.T.Context(), &argonv1.GetBackupRequest{Name: subject})
 	must(c.T, err)
 	b := res.GetBackup().GetBackup()
 	c.T.Logf("%s: read %d bytes, uploaded %d", subject, b.GetReadBytes(), b.GetUploadedBytes())

@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -154,7 +153,7 @@ func (c *backupCluster) migrateWhileFrozen(name string) {
 	home := c.ByName(c.Running(c.s, name))
 	ctx, thaw := context.WithCancel(c.t.Context())
 	defer thaw()
-	frozen, err := c.API(home).Machines.QuiesceMachine(ctx, connect.NewRequest(&argonv1.QuiesceMachineRequest{Name: name}))
+	frozen, err := c.API(home).Machines.QuiesceMachine(ctx, &argonv1.QuiesceMachineRequest{Name: name})
 	must(c.t, err)
 	if !frozen.Receive() {
 		c.t.Fatalf("freeze machine %s: %v", name, frozen.Err())

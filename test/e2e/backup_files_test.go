@@ -6,8 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
@@ -57,7 +55,7 @@ func TestBackupFiles(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	for n := range 3 {
-		stream, err := c.API(s).Backups.ExtractBackupFile(ctx, connect.NewRequest(&argonv1.ExtractBackupFileRequest{Name: "share/home", Path: "/huge"}))
+		stream, err := c.API(s).Backups.ExtractBackupFile(ctx, &argonv1.ExtractBackupFileRequest{Name: "share/home", Path: "/huge"})
 		must(t, err)
 		if stream.Receive() != (n < 2) {
 			t.Errorf("download %d: %v", n, stream.Err())

@@ -13,8 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
@@ -81,8 +79,8 @@ func (c *backupCluster) expectVolume(name string, want []byte) {
 func (c *backupCluster) expectNoLeftovers() {
 	c.t.Helper()
 	c.Eventually("the jobs have left nothing behind", func() bool {
-		res, err := c.API(c.s).Volumes.ListVolumes(c.t.Context(), connect.NewRequest(&argonv1.ListVolumesRequest{All: true}))
-		return err == nil && !slices.ContainsFunc(res.Msg.GetVolumes(), func(view *argonv1.VolumeView) bool {
+		res, err := c.API(c.s).Volumes.ListVolumes(c.t.Context(), &argonv1.ListVolumesRequest{All: true})
+		return err == nil && !slices.ContainsFunc(res.GetVolumes(), func(view *argonv1.VolumeView) bool {
 			v := view.GetVolume()
 			return len(v.GetSnapshots()) > 0 || v.GetBackupJobId()+v.GetCheckpointId() != ""
 		})

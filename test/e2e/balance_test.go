@@ -154,7 +154,7 @@ func awaitUsageReport(t *testing.T, c *harness.Cluster) {
 
 func balanceOf(c *harness.Cluster) *argonv1.ShowBalanceResponse {
 	c.T.Helper()
-	res, err := client.Call(c.T.Context(), c.API(c.S(1)).Cluster.ShowBalance, &argonv1.ShowBalanceRequest{})
+	res, err := c.API(c.S(1)).Cluster.ShowBalance(c.T.Context(), &argonv1.ShowBalanceRequest{})
 	if err != nil {
 		c.T.Logf("ShowBalance: %v", err)
 		return nil

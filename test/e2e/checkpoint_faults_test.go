@@ -12,7 +12,6 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 	"github.com/argon-cluster/argon/test/harness"
@@ -188,7 +187,7 @@ func (o *checkpointFixture) readRecords(s *devcluster.Server) (r machineRecords,
 	}
 	ctx, cancel := context.WithTimeout(o.T.Context(), 10*time.Second)
 	defer cancel()
-	res, err := client.Call(ctx, o.API(s).Checkpoints.ListCheckpoints, &argonv1.ListCheckpointsRequest{})
+	res, err := o.API(s).Checkpoints.ListCheckpoints(ctx, &argonv1.ListCheckpointsRequest{})
 	return machineRecords{machine: m.GetMachine(), checkpoints: res.GetCheckpoints(), disk: v.GetVolume()}, err == nil
 }
 

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 	"github.com/argon-cluster/argon/test/harness"
@@ -38,7 +37,7 @@ func writeDiskMarker(con *harness.Console, word string) {
 // getCheckpoint fetches the named checkpoint from server s.
 func getCheckpoint(c *harness.Cluster, s *devcluster.Server, name string) *argonv1.CheckpointView {
 	c.T.Helper()
-	res, err := client.Call(c.T.Context(), c.API(s).Checkpoints.GetCheckpoint, &argonv1.GetCheckpointRequest{Name: name})
+	res, err := c.API(s).Checkpoints.GetCheckpoint(c.T.Context(), &argonv1.GetCheckpointRequest{Name: name})
 	must(c.T, err)
 	return res.GetCheckpoint()
 }
@@ -172,7 +171,7 @@ func lostAndResumed(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	c.Argon(other, "machine", "set", machine, "--on-failure", "resume", "--checkpoint-interval", "10s", "--keep", "2")
 	var last *argonv1.CheckpointView
 	c.Eventually("three checkpoints were taken, and two are kept", func() bool {
-		res, err := client.Call(t.Context(), c.API(other).Checkpoints.ListCheckpoints, &argonv1.ListCheckpointsRequest{Machine: machine})
+		res, err := c.API(other).Checkpoints.ListCheckpoints(t.Context(), &argonv1.ListCheckpointsRequest{Machine: machine})
 		must(t, err)
 		ready := 0
 		for _, v := range res.GetCheckpoints() {

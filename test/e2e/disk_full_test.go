@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -95,7 +94,7 @@ func churnCatalog(c *harness.Cluster, s *devcluster.Server) {
 	c.T.Helper()
 	api := c.API(s)
 	for i := range 400 {
-		_, err := client.Call(c.T.Context(), api.Cluster.SetCluster, &argonv1.SetClusterRequest{Settings: &argonv1.Settings{CpuOvercommit: uint32(4 + i%2)}})
+		_, err := api.Cluster.SetCluster(c.T.Context(), &argonv1.SetClusterRequest{Settings: &argonv1.Settings{CpuOvercommit: uint32(4 + i%2)}})
 		must(c.T, err)
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -63,10 +62,10 @@ func TestFloatingIPMovedDuringPartition(t *testing.T) {
 	move := &argonv1.SetFloatingIPRequest{Name: "site", To: &argonv1.FloatingIPTarget{MachineId: on[next]}}
 	must(t, old.Cut(t.Context()))
 	// On a busy host the lease can expire first. The request is then refused, which is safe too.
-	_, refused := client.Call(t.Context(), api.SetFloatingIP, move)
+	_, refused := api.SetFloatingIP(t.Context(), move)
 	t.Logf("result of the move during the partition: %v", refused)
 	c.Eventually("the floating IP reports the lost server", func() bool {
-		res, _ := client.Call(t.Context(), api.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: "site"})
+		res, _ := api.GetFloatingIP(t.Context(), &argonv1.GetFloatingIPRequest{Name: "site"})
 		if conflicts := watch.Conflicts(); len(conflicts) > 0 {
 			t.Fatalf("two servers answer: %v", conflicts)
 		}

@@ -148,9 +148,10 @@ func startMigration(t *testing.T, c *harness.Cluster) *testMigration {
 	}
 	c.Alive(j.third, j.to)
 	j.api = c.API(j.third)
-	res, err := client.Call(t.Context(), j.api.Machines.MigrateMachine, &argonv1.MigrateMachineRequest{
+	res, err := j.api.Machines.MigrateMachine(t.Context(), &argonv1.MigrateMachineRequest{
 		Name: machine, ToServer: j.to.Name, Timeout: durationpb.New(8 * time.Second),
 	})
+
 	must(t, err)
 	j.id = res.GetMachine().GetMachine().GetAssignment().GetMigration().GetId()
 	return j
@@ -161,9 +162,9 @@ func (j *testMigration) await(at func(*argonv1.Machine, *argonv1.Volume) bool) {
 	j.c.T.Helper()
 	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {
-		m, err := client.Call(j.c.T.Context(), j.api.Machines.GetMachine, &argonv1.GetMachineRequest{Name: machine})
+		m, err := j.api.Machines.GetMachine(j.c.T.Context(), &argonv1.GetMachineRequest{Name: machine})
 		must(j.c.T, err)
-		v, err := client.Call(j.c.T.Context(), j.api.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: machine})
+		v, err := j.api.Volumes.GetVolume(j.c.T.Context(), &argonv1.GetVolumeRequest{Name: machine})
 		must(j.c.T, err)
 		record := m.GetMachine().GetMachine()
 		if record.GetAssignment().GetMigration().GetId() != j.id || at(record, v.GetVolume().GetVolume()) {

@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -13,7 +12,7 @@ import (
 func awaitBridges(c *harness.Cluster, s *devcluster.Server, n int) {
 	c.T.Helper()
 	c.Eventually("the servers have created their bridges", func() bool {
-		res, err := client.Call(c.T.Context(), c.API(s).Networks.GetNetwork, &argonv1.GetNetworkRequest{Name: "office"})
+		res, err := c.API(s).Networks.GetNetwork(c.T.Context(), &argonv1.GetNetworkRequest{Name: "office"})
 		if problems := res.GetNetwork().GetProblems(); len(problems) > 0 {
 			c.T.Fatal(problems)
 		}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
@@ -44,17 +43,19 @@ func upFiveServers(t *testing.T) *outageCluster {
 func upOneVoter(t *testing.T) *outageCluster {
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true, Unformed: true})
 	voter, workers := c.S(1), c.Servers()[1:]
-	_, err := client.Call(t.Context(), c.API(voter).Cluster.Init, &argonv1.InitRequest{
+	_, err := c.API(voter).Cluster.Init(t.Context(), &argonv1.InitRequest{
 		ClusterName: "dev", ServerName: voter.Name, Settings: &argonv1.Settings{Balance: argonv1.Balance_BALANCE_OFF},
 	})
+
 	must(t, err)
 	for _, s := range workers {
-		token, err := client.Call(t.Context(), c.API(voter).Cluster.CreateToken, &argonv1.CreateTokenRequest{})
+		token, err := c.API(voter).Cluster.CreateToken(t.Context(), &argonv1.CreateTokenRequest{})
 		must(t, err)
-		_, err = client.Call(t.Context(), c.API(s).Cluster.Join, &argonv1.JoinRequest{
+		_, err = c.API(s).Cluster.Join(t.Context(), &argonv1.JoinRequest{
 			Address: voter.Address, Token: token.GetToken(), ServerName: s.Name,
 			Roles: []argonv1.Role{argonv1.Role_ROLE_COMPUTE, argonv1.Role_ROLE_STORE},
 		})
+
 		must(t, err)
 		c.Eventually(s.Name+" has reported its capabilities", func() bool {
 			res, _ := c.Status(voter)
@@ -248,7 +249,7 @@ func (r *outageRound) logResumeTime() {
 	r.Eventually("the catalog has quorum", func() bool {
 		ctx, cancel := context.WithTimeout(r.T.Context(), 200*time.Millisecond)
 		defer cancel()
-		_, err := client.Call(ctx, api.Events.ListEvents, &argonv1.ListEventsRequest{Limit: 1})
+		_, err := api.Events.ListEvents(ctx, &argonv1.ListEventsRequest{Limit: 1})
 		return err == nil
 	})
 	quorum := time.Now()

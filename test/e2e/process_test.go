@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -112,7 +111,7 @@ func serverStops(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	}
 	must(t, home.Start(t.Context()))
 	c.Eventually(home.Name+" accepts machines again", func() bool {
-		list, err := client.Call(t.Context(), c.API(other).Servers.ListServers, &argonv1.ListServersRequest{})
+		list, err := c.API(other).Servers.ListServers(t.Context(), &argonv1.ListServersRequest{})
 		must(t, err)
 		for _, v := range list.GetServers() {
 			if v.GetServer().GetMeta().GetName() == home.Name {

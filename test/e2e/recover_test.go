@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 	"github.com/argon-cluster/argon/test/soak"
@@ -120,7 +119,7 @@ func expectRejected(t *testing.T, c *harness.Cluster, all ...*devcluster.Server)
 // which s joins.
 func rejoin(c *harness.Cluster, at, s *devcluster.Server) {
 	c.T.Helper()
-	token, err := client.Call(c.T.Context(), c.API(at).Cluster.CreateToken, &argonv1.CreateTokenRequest{})
+	token, err := c.API(at).Cluster.CreateToken(c.T.Context(), &argonv1.CreateTokenRequest{})
 	must(c.T, err)
 	c.Argon(s, "cluster", "rejoin", at.Address, token.GetToken())
 	must(c.T, s.Start(c.T.Context()))

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/control/workload/shares"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -63,7 +62,7 @@ func TestCephShareOnDebian(t *testing.T) {
 
 // kernelClient returns the host name of the CephFS sessions of the app "kernel".
 func (c cephShare) kernelClient() string {
-	res, err := client.Call(c.T.Context(), c.API(c.S(1)).Apps.GetApp, &argonv1.GetAppRequest{Name: "kernel"})
+	res, err := c.API(c.S(1)).Apps.GetApp(c.T.Context(), &argonv1.GetAppRequest{Name: "kernel"})
 	must(c.T, err)
 	return shares.CephHostname(res.GetApp().GetInstances()[0].GetMachine())
 }

@@ -4,8 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
@@ -69,11 +67,11 @@ func TestShare(t *testing.T) {
 
 func shareView(c *harness.Cluster, s *devcluster.Server, name string) *argonv1.ShareView {
 	c.T.Helper()
-	res, err := c.API(s).Shares.GetShare(c.T.Context(), connect.NewRequest(&argonv1.GetShareRequest{Name: name}))
+	res, err := c.API(s).Shares.GetShare(c.T.Context(), &argonv1.GetShareRequest{Name: name})
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	return res.Msg.GetShare()
+	return res.GetShare()
 }
 
 func epochOf(v *argonv1.ShareView) uint64 {

@@ -8,7 +8,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -59,7 +58,7 @@ func TestClusterShutdown(t *testing.T) {
 	want := slices.Concat([]string{"low instance-started", "high instance-started"}, cycle, cycle)
 	var got []string
 	c.Eventually("all events are recorded", func() bool {
-		res, err := client.Call(t.Context(), c.API(s).Events.ListEvents, &argonv1.ListEventsRequest{Kind: "instance"})
+		res, err := c.API(s).Events.ListEvents(t.Context(), &argonv1.ListEventsRequest{Kind: "instance"})
 		got = nil
 		for _, e := range res.GetEvents() {
 			if slices.Contains([]string{"instance-started", "instance-stopped", "instance-stop-forced", "instance-moving"}, e.GetReason()) {

@@ -12,7 +12,6 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -150,7 +149,7 @@ func checkAccounting(t *testing.T, c *harness.Cluster) {
 	for _, s := range c.Servers() {
 		var reported, found uint64
 		c.Eventually("server "+s.Name+" reports its actual disk usage", func() bool {
-			res, err := client.Call(t.Context(), c.API(s).Servers.GetServer, &argonv1.GetServerRequest{Name: s.Name})
+			res, err := c.API(s).Servers.GetServer(t.Context(), &argonv1.GetServerRequest{Name: s.Name})
 			if err != nil {
 				return false
 			}

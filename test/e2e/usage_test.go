@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -31,7 +30,7 @@ func TestUsageHistory(t *testing.T) {
 	awaitBusySample(c, s)
 	must(t, source.Kill(t.Context()))
 	awaitBusySample(c, s)
-	res, err := client.Call(t.Context(), c.API(s).Metrics.GetServerMetrics, &argonv1.GetServerMetricsRequest{Name: source.Name})
+	res, err := c.API(s).Metrics.GetServerMetrics(t.Context(), &argonv1.GetServerMetricsRequest{Name: source.Name})
 	if err != nil || len(res.GetSamples()) == 0 {
 		t.Errorf("history of the lost server: got %v and error %v", res, err)
 	}
@@ -52,7 +51,7 @@ func awaitBusySample(c *harness.Cluster, s *devcluster.Server) (samples []*argon
 	c.T.Helper()
 	api, since := c.API(s), time.Now().Unix()
 	c.Eventually("a new usage sample", func() bool {
-		res, err := client.Call(c.T.Context(), api.Metrics.GetWorkloadMetrics, &argonv1.GetWorkloadMetricsRequest{Name: "web"})
+		res, err := api.Metrics.GetWorkloadMetrics(c.T.Context(), &argonv1.GetWorkloadMetricsRequest{Name: "web"})
 		samples = res.GetSamples()
 		return err == nil && slices.ContainsFunc(samples, func(s *argonv1.Sample) bool {
 			return s.GetUnixSeconds() > since && min(s.GetCpuCores(), s.GetMemoryBytes(), s.GetDiskWrittenBytesPerSecond(), s.GetNetworkSentBytesPerSecond()) > 0

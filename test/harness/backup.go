@@ -4,7 +4,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -49,11 +48,11 @@ func (c *Cluster) AwaitBackupJob(s *devcluster.Server, j *argonv1.BackupJob, con
 	c.T.Helper()
 	name := j.GetMeta().GetName()
 	c.Eventually("job "+name+" advances", func() bool {
-		res, err := c.API(s).Backups.GetBackupJob(c.T.Context(), connect.NewRequest(&argonv1.GetBackupJobRequest{Name: name}))
+		res, err := c.API(s).Backups.GetBackupJob(c.T.Context(), &argonv1.GetBackupJobRequest{Name: name})
 		if err != nil {
 			return false
 		}
-		j = res.Msg.GetJob()
+		j = res.GetJob()
 		return !record.JobActive(j) || condition != nil && condition(j)
 	})
 	return j

@@ -8,7 +8,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/control/invariant"
 )
 
@@ -57,7 +56,7 @@ func (c *Cluster) violations(grace time.Duration) ([]*argonv1.Finding, error) {
 			}
 			defer api.Close()
 			req := &argonv1.CheckClusterRequest{Grace: durationpb.New(grace)}
-			res, err := client.Call(ctx, api.Cluster.CheckCluster, req)
+			res, err := api.Cluster.CheckCluster(ctx, req)
 			if err == nil {
 				answers <- res.GetFindings()
 				cancel()

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
@@ -61,7 +60,7 @@ func (c *Cluster) Events(s *devcluster.Server, reason string, since time.Time) [
 	api, req := c.API(s), &argonv1.ListEventsRequest{Since: timestamppb.New(since)}
 	var events []*argonv1.Event
 	for {
-		res, err := client.Call(c.T.Context(), api.Events.ListEvents, req)
+		res, err := api.Events.ListEvents(c.T.Context(), req)
 		if err != nil {
 			c.T.Fatal(err)
 		}

@@ -282,7 +282,7 @@ func (c *Cluster) API(s *devcluster.Server) *client.Client {
 func (c *Cluster) Machine(s *devcluster.Server, name string) (*argonv1.MachineView, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
-	res, err := client.Call(ctx, c.API(s).Machines.GetMachine, &argonv1.GetMachineRequest{Name: name})
+	res, err := c.API(s).Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: name})
 	return res.GetMachine(), err
 }
 
@@ -290,7 +290,7 @@ func (c *Cluster) Machine(s *devcluster.Server, name string) (*argonv1.MachineVi
 func (c *Cluster) Volume(s *devcluster.Server, name string) (*argonv1.VolumeView, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
-	res, err := client.Call(ctx, c.API(s).Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: name})
+	res, err := c.API(s).Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: name})
 	return res.GetVolume(), err
 }
 
@@ -298,7 +298,7 @@ func (c *Cluster) Volume(s *devcluster.Server, name string) (*argonv1.VolumeView
 func (c *Cluster) Status(s *devcluster.Server) (*argonv1.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
-	return client.Call(ctx, c.API(s).Cluster.Status, &argonv1.StatusRequest{})
+	return c.API(s).Cluster.Status(ctx, &argonv1.StatusRequest{})
 }
 
 // ByID returns the server with the given ID, according to server s.

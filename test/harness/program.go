@@ -67,7 +67,7 @@ var built = struct {
 func (c *Cluster) AppView(s *devcluster.Server, name string) (*argonv1.AppView, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
-	res, err := client.Call(ctx, c.API(s).Apps.GetApp, &argonv1.GetAppRequest{Name: name})
+	res, err := c.API(s).Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: name})
 	return res.GetApp(), err
 }
 

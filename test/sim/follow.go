@@ -76,7 +76,7 @@ func (e streamEnd[Out, In]) Receive() (m In, err error) {
 }
 
 // call implements catalog.Source.Follow.
-func (s *server) call(ctx context.Context, at *argonv1.Server) catalog.Stream {
+func (s *server) call(ctx context.Context, at *argonv1.Server) (catalog.Stream, error) {
 	type (
 		request = *argonv1.FollowCatalogRequest
 		answer  = *argonv1.FollowCatalogResponse
@@ -89,7 +89,7 @@ func (s *server) call(ctx context.Context, at *argonv1.Server) catalog.Stream {
 		far := streamEnd[answer, request]{ctx, answers, requests}
 		_ = s.w.serve(ctx, at.GetMeta().GetId(), s.id, far, far) // The error can be ignored, because the view notices that the stream has ended.
 	})
-	return streamEnd[request, answer]{ctx, requests, answers}
+	return streamEnd[request, answer]{ctx, requests, answers}, nil
 }
 
 // follow receives the catalog records that concern the stub agent's server. It streams them from

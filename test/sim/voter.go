@@ -156,12 +156,12 @@ type admission struct {
 	member *cluster.Member
 }
 
-func (a admission) Admit(ctx context.Context, req *connect.Request[argonv1.AdmitRequest]) (*connect.Response[argonv1.AdmitResponse], error) {
-	res, err := a.member.Admission.Admit(ctx, req.Msg)
+func (a admission) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
+	res, err := a.member.Admission.Admit(ctx, req)
 	if err != nil {
 		return nil, connect.NewError(connect.CodePermissionDenied, err)
 	}
-	return connect.NewResponse(res), nil
+	return res, nil
 }
 
 // catalogService implements the part of the API that a real server needs after it has joined.

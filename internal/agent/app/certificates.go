@@ -6,8 +6,6 @@ import (
 	"net/netip"
 	"time"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -40,9 +38,9 @@ func (s *Services) signAtVoter(ctx context.Context, instanceID string, publicKey
 		ctx, cancel := context.WithTimeout(ctx, signTimeout)
 		defer cancel()
 		req := &argonv1.SignAppCertificateRequest{MachineId: instanceID, PublicKey: publicKey}
-		res, err := s.peers.AppsAt(voter).SignAppCertificate(ctx, connect.NewRequest(req))
+		res, err := s.peers.AppsAt(voter).SignAppCertificate(ctx, req)
 		if err == nil {
-			signed = credential.Signed{Certificate: res.Msg.GetCertificate(), CA: res.Msg.GetCaCertificate()}
+			signed = credential.Signed{Certificate: res.GetCertificate(), CA: res.GetCaCertificate()}
 		}
 		return err
 	})

@@ -7,8 +7,6 @@ import (
 	"io"
 	"log/slog"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
@@ -63,7 +61,7 @@ func (c Store) fetchFrom(ctx context.Context, i *argonv1.Image, s *argonv1.Serve
 	if err != nil {
 		return err
 	}
-	stream, err := images.FetchImage(ctx, connect.NewRequest(&argonv1.FetchImageRequest{Id: i.GetMeta().GetId()}))
+	stream, err := images.FetchImage(ctx, &argonv1.FetchImageRequest{Id: i.GetMeta().GetId()})
 	if err != nil {
 		return err
 	}

@@ -184,11 +184,11 @@ func (m *Manager) fetchSecretKey(ctx context.Context, id string) ([]byte, error)
 func (m *Manager) fetchKeyFrom(ctx context.Context, s *argonv1.Server, id string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
-	res, err := m.peers.SecretsAt(s).FetchSecretKey(ctx, connect.NewRequest(&argonv1.FetchSecretKeyRequest{Id: id}))
+	res, err := m.peers.SecretsAt(s).FetchSecretKey(ctx, &argonv1.FetchSecretKeyRequest{Id: id})
 	if err != nil {
 		return nil, err
 	}
-	return res.Msg.GetKey(), nil
+	return res.GetKey(), nil
 }
 
 // Resolved holds the decrypted secrets of a workload.
@@ -239,10 +239,10 @@ func (m *Manager) fetchSecretValue(ctx context.Context, st *catalog.State, req *
 	err := errors.New("no voter is alive")
 	for _, voter := range peer.VotersFor(st, m.view.SourceID()) {
 		bounded, cancel := context.WithTimeout(ctx, fetchTimeout)
-		res, failed := m.peers.SecretsAt(voter).FetchSecretValue(bounded, connect.NewRequest(req))
+		res, failed := m.peers.SecretsAt(voter).FetchSecretValue(bounded, req)
 		cancel()
 		if failed == nil {
-			return res.Msg.GetValue(), nil
+			return res.GetValue(), nil
 		}
 		err = fmt.Errorf("server %s: %w", voter.GetMeta().GetName(), failed)
 	}

@@ -79,7 +79,7 @@ undone: create a new certificate instead.`,
 		ValidArgsFunction: completion.Each(sess, completion.ClientNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "client %s revoked", func(name string) error {
-				_, err := client.Call(ctx, c.Cluster.RevokeClient, &argonv1.RevokeClientRequest{Client: name})
+				_, err := c.Cluster.RevokeClient(ctx, &argonv1.RevokeClientRequest{Client: name})
 				return err
 			})
 		}),

@@ -63,7 +63,7 @@ cannot admit a voter.`,
 		return nil
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		res, err := client.Call(ctx, c.Cluster.CreateToken, req)
+		res, err := c.Cluster.CreateToken(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -135,7 +135,7 @@ func tokenRemoveCommand(sess *session.Session) *cobra.Command {
 		ValidArgsFunction: completion.Each(sess, completion.TokenIDs),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "token %s removed", func(id string) error {
-				_, err := client.Call(ctx, c.Cluster.DeleteToken, &argonv1.DeleteTokenRequest{Id: id})
+				_, err := c.Cluster.DeleteToken(ctx, &argonv1.DeleteTokenRequest{Id: id})
 				return err
 			})
 		}),

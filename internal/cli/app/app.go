@@ -63,7 +63,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: args[0]})
+		res, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -116,7 +116,7 @@ func changeApp(ctx context.Context, sess *session.Session, c *client.Client, nam
 // setApp reads the app that req names and calls the "change" function to modify its spec. It
 // returns the revision to which the instances are updated.
 func setApp(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.SetAppRequest, change func(*argonv1.AppSpec) error) (revision uint32, err error) {
-	now, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: req.GetName()})
+	now, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: req.GetName()})
 	if err != nil {
 		return 0, err
 	}
@@ -125,7 +125,7 @@ func setApp(ctx context.Context, sess *session.Session, c *client.Client, req *a
 		return 0, err
 	}
 	req.Spec, req.Revision = g.GetSpec(), g.GetMeta().GetRevision()
-	set, err := client.Call(ctx, c.Apps.SetApp, req)
+	set, err := c.Apps.SetApp(ctx, req)
 	sess.Warn(set.GetWarnings())
 	return set.GetApp().GetApp().GetRevision(), err
 }
@@ -137,7 +137,7 @@ func historyCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: args[0]})
+		res, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -168,7 +168,7 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 	cmd.Flags().Uint32Var(&req.To, "to", 0, "restore this `REVISION` of the app (default: the most recent earlier revision that did not fail)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
-		res, err := client.Call(ctx, c.Apps.RollBackApp, req)
+		res, err := c.Apps.RollBackApp(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -197,21 +197,21 @@ func appVerb(sess *session.Session, verb, short, long string, call func(ctx cont
 
 func startCommand(sess *session.Session) *cobra.Command {
 	return appVerb(sess, "start", "Start a stopped app", "", func(ctx context.Context, c *client.Client, name string) error {
-		_, err := client.Call(ctx, c.Apps.StartApp, &argonv1.StartAppRequest{Name: name})
+		_, err := c.Apps.StartApp(ctx, &argonv1.StartAppRequest{Name: name})
 		return err
 	})
 }
 
 func stopCommand(sess *session.Session) *cobra.Command {
 	return appVerb(sess, "stop", "Stop all instances of an app", "Asks all instances to exit, and kills them after their stop timeout.", func(ctx context.Context, c *client.Client, name string) error {
-		_, err := client.Call(ctx, c.Apps.StopApp, &argonv1.StopAppRequest{Name: name})
+		_, err := c.Apps.StopApp(ctx, &argonv1.StopAppRequest{Name: name})
 		return err
 	})
 }
 
 func restartCommand(sess *session.Session) *cobra.Command {
 	return appVerb(sess, "restart", "Restart an app's instances one at a time", "", func(ctx context.Context, c *client.Client, name string) error {
-		_, err := client.Call(ctx, c.Apps.RestartApp, &argonv1.RestartAppRequest{Name: name})
+		_, err := c.Apps.RestartApp(ctx, &argonv1.RestartAppRequest{Name: name})
 		return err
 	})
 }

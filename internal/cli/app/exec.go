@@ -209,7 +209,10 @@ func execInApp(ctx context.Context, sess *session.Session, c *client.Client, sta
 		defer func() { _ = term.Restore(int(in.Fd()), old) }()
 		start.Columns, start.Rows = terminalSize(in)
 	}
-	stream := c.Apps.ExecInApp(ctx)
+	stream, err := c.Apps.ExecInApp(ctx)
+	if err != nil {
+		return 0, err
+	}
 	defer stream.CloseResponse()
 	var sending sync.Mutex
 	send := func(r *argonv1.ExecInAppRequest) error {

@@ -29,11 +29,11 @@ func resolveUpdate(ctx context.Context, sess *session.Session, c *client.Client,
 }
 
 func currentReference(ctx context.Context, c *client.Client, name string) (string, error) {
-	current, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: name})
+	current, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: name})
 	if err != nil {
 		return "", err
 	}
-	res, err := client.Call(ctx, c.Images.GetImage, &argonv1.GetImageRequest{Name: current.GetApp().GetImage()})
+	res, err := c.Images.GetImage(ctx, &argonv1.GetImageRequest{Name: current.GetApp().GetImage()})
 	if err != nil {
 		return "", err
 	}

@@ -183,7 +183,7 @@ func failedResizes(volumeFlags []string, now *argonv1.AppView) []*argonv1.Resize
 // resizeVolumes grows volumes one after the other, and stops at the first failure.
 func resizeVolumes(ctx context.Context, c *client.Client, resizes []*argonv1.ResizeVolumeRequest) error {
 	for _, req := range resizes {
-		if _, err := client.Call(ctx, c.Volumes.ResizeVolume, req); err != nil {
+		if _, err := c.Volumes.ResizeVolume(ctx, req); err != nil {
 			return err
 		}
 	}

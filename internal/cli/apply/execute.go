@@ -54,7 +54,7 @@ func runSteps(ctx context.Context, sess *session.Session, c *client.Client, file
 	if len(steps) == 0 {
 		return nil // the server would treat an empty list as a request to run every step
 	}
-	stream, err := c.Resources.Apply(ctx, connect.NewRequest(&argonv1.ApplyRequest{Files: files, Steps: steps}))
+	stream, err := c.Resources.Apply(ctx, &argonv1.ApplyRequest{Files: files, Steps: steps})
 	if err != nil {
 		return err
 	}
@@ -124,7 +124,7 @@ func awaitedRevisions(
 		if d.GetKind() != "app" {
 			continue
 		}
-		res, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: d.GetName()})
+		res, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: d.GetName()})
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return nil, err
 		}
@@ -154,7 +154,7 @@ func awaitAll(
 				return err
 			}
 		case "machine":
-			now, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: d.GetName()})
+			now, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: d.GetName()})
 			if err != nil {
 				return err
 			}

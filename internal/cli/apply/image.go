@@ -56,7 +56,7 @@ func archiveDigest(files []*argonv1.ManifestFile, i *argonv1.StepImage) (string,
 // planWithArchives calls PlanApply. If the documents name local image archives, it plans again with
 // their digests, so that an archive that the cluster already has is not a change.
 func planWithArchives(ctx context.Context, c *client.Client, req *argonv1.PlanApplyRequest) (*argonv1.PlanApplyResponse, error) {
-	plan, err := client.Call(ctx, c.Resources.PlanApply, req)
+	plan, err := c.Resources.PlanApply(ctx, req)
 	hasArchives := false
 	for _, s := range plan.GetSteps() {
 		if archivePath(s.GetImage()) == "" {
@@ -70,7 +70,7 @@ func planWithArchives(ctx context.Context, c *client.Client, req *argonv1.PlanAp
 	if !hasArchives {
 		return plan, err
 	}
-	return client.Call(ctx, c.Resources.PlanApply, req)
+	return c.Resources.PlanApply(ctx, req)
 }
 
 // prepareImages runs the steps for registry logins, and then imports all images, so that a failed

@@ -55,7 +55,7 @@ With -o json, the output is the job, or a list if there are several subjects.`,
 		var jobs []job
 		var failures []error
 		for _, req.Name = range args {
-			if res, err := client.Call(ctx, c.Backups.CreateBackup, req); err != nil {
+			if res, err := c.Backups.CreateBackup(ctx, req); err != nil {
 				failures = append(failures, err)
 			} else {
 				jobs = append(jobs, res.GetJob())
@@ -109,7 +109,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	addTarget(sess, cmd, &req.Target, allTargets)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
-		res, err := client.Call(ctx, c.Backups.GetBackup, req)
+		res, err := c.Backups.GetBackup(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -140,7 +140,7 @@ frees the space. Without a terminal, the command requires --yes.`,
 			}
 		}
 		return sess.ForEach(args, "backup %s removed", func(id string) error {
-			_, err := client.Call(ctx, c.Backups.RemoveBackup, &argonv1.RemoveBackupRequest{Name: id, Target: target})
+			_, err := c.Backups.RemoveBackup(ctx, &argonv1.RemoveBackupRequest{Name: id, Target: target})
 			return err
 		})
 	})
@@ -155,7 +155,7 @@ frees the space. Without a terminal, the command requires --yes.`,
 func describeRemoval(ctx context.Context, c *client.Client, target string, ids []string) []string {
 	lines := []string{"these backups will be removed permanently:"}
 	for _, id := range ids {
-		res, err := client.Call(ctx, c.Backups.GetBackup, &argonv1.GetBackupRequest{Name: id, Target: target})
+		res, err := c.Backups.GetBackup(ctx, &argonv1.GetBackupRequest{Name: id, Target: target})
 		b := res.GetBackup().GetBackup()
 		detail := record.FormatSubject(b.GetSubject()) + ", " + output.Time(b.GetTime())
 		if err != nil {
@@ -180,7 +180,7 @@ The next backup uploads damaged chunks again.
 	addTarget(sess, cmd, &req.Target, onlyTarget)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = optional(args)
-		res, err := client.Call(ctx, c.Backups.VerifyBackups, req)
+		res, err := c.Backups.VerifyBackups(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -203,7 +203,7 @@ func pruneCommand(sess *session.Session) *cobra.Command {
 	addTarget(sess, cmd, &req.Target, onlyTarget)
 	cmd.Flags().BoolVar(&req.DryRun, "dry-run", false, "only report what would be removed")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		res, err := client.Call(ctx, c.Backups.PruneBackups, req)
+		res, err := c.Backups.PruneBackups(ctx, req)
 		if err != nil {
 			return err
 		}

@@ -8,7 +8,6 @@ import (
 	"os"
 	"strings"
 
-	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -81,7 +80,7 @@ file systems if the backup has several.
 		return printFiles(sess, *f, res)
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		return run(args, func() (fileListing, error) { return client.Call(ctx, c.Backups.ListBackupFiles, req) })
+		return run(args, func() (fileListing, error) { return c.Backups.ListBackupFiles(ctx, req) })
 	})
 	addOffline(sess, cmd, func(ctx context.Context, r *repository, args []string) error {
 		b, err := r.find(ctx, args[0])
@@ -142,7 +141,7 @@ FILE is created only if the extraction succeeds.
 }
 
 func streamFile(ctx context.Context, c *client.Client, req *argonv1.ExtractBackupFileRequest, receive func(filePart) error) error {
-	stream, err := c.Backups.ExtractBackupFile(ctx, connect.NewRequest(req))
+	stream, err := c.Backups.ExtractBackupFile(ctx, req)
 	if err != nil {
 		return err
 	}

@@ -48,7 +48,7 @@ func jobShowCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Backups.GetBackupJob, &argonv1.GetBackupJobRequest{Name: args[0]})
+		res, err := c.Backups.GetBackupJob(ctx, &argonv1.GetBackupJobRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -70,7 +70,7 @@ func jobWaitCommand(sess *session.Session) *cobra.Command {
 	}
 	follow := newFollower(sess, cmd, ended)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Backups.GetBackupJob, &argonv1.GetBackupJobRequest{Name: args[0]})
+		res, err := c.Backups.GetBackupJob(ctx, &argonv1.GetBackupJobRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -87,7 +87,7 @@ func jobCancelCommand(sess *session.Session) *cobra.Command {
 		Args:    command.TakesSome("ID"), ValidArgsFunction: completion.Each(sess, jobNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "canceling job %s", func(name string) error {
-				_, err := client.Call(ctx, c.Backups.CancelBackupJob, &argonv1.CancelBackupJobRequest{Name: name})
+				_, err := c.Backups.CancelBackupJob(ctx, &argonv1.CancelBackupJobRequest{Name: name})
 				return err
 			})
 		}),

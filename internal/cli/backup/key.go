@@ -73,11 +73,11 @@ func (k *keyFlags) obtain(ctx context.Context, c *client.Client, name string) (s
 	case k.saveTo == "" && (!output.IsTerminal(k.sess.In) || !output.IsTerminal(k.sess.Err)):
 		return "", command.Usagef(k.cmd, "a recovery key is shown only on a terminal; pass --save-key FILE for a new repository, or --key-file FILE for an existing one")
 	}
-	_, err := client.Call(ctx, c.Backups.GetBackupTarget, &argonv1.GetBackupTargetRequest{Name: name})
+	_, err := c.Backups.GetBackupTarget(ctx, &argonv1.GetBackupTargetRequest{Name: name})
 	if unused, err := watch.IsNotFound(err); !unused {
 		return "", cmp.Or(err, fmt.Errorf("backup target %s already exists", name))
 	}
-	res, err := client.Call(ctx, c.Backups.GenerateBackupKey, &argonv1.GenerateBackupKeyRequest{})
+	res, err := c.Backups.GenerateBackupKey(ctx, &argonv1.GenerateBackupKeyRequest{})
 	if err != nil {
 		return "", err
 	}

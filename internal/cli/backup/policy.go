@@ -43,7 +43,7 @@ count. Without a rule, all backups are kept.`,
 	_ = cmd.MarkFlagRequired("schedule")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		flags.spec.Keep = flags.retention(nil)
-		res, err := client.Call(ctx, c.Backups.CreateBackupPolicy, &argonv1.CreateBackupPolicyRequest{Name: args[0], Spec: &flags.spec})
+		res, err := c.Backups.CreateBackupPolicy(ctx, &argonv1.CreateBackupPolicyRequest{Name: args[0], Spec: &flags.spec})
 		if err != nil {
 			return err
 		}
@@ -76,7 +76,7 @@ func policyShowCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Backups.GetBackupPolicy, &argonv1.GetBackupPolicyRequest{Name: args[0]})
+		res, err := c.Backups.GetBackupPolicy(ctx, &argonv1.GetBackupPolicyRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -103,14 +103,14 @@ an empty value clears the list. A count of 0 removes a retention rule.`,
 			return command.Usagef(cmd, "specify at least one setting to change")
 		}
 		if slices.Contains(req.UpdateMask.Paths, "keep") {
-			res, err := client.Call(ctx, c.Backups.GetBackupPolicy, &argonv1.GetBackupPolicyRequest{Name: args[0]})
+			res, err := c.Backups.GetBackupPolicy(ctx, &argonv1.GetBackupPolicyRequest{Name: args[0]})
 			if err != nil {
 				return err
 			}
 			old := res.GetPolicy().GetPolicy()
 			req.Spec.Keep, req.Revision = flags.retention(old.GetSpec().GetKeep()), old.GetMeta().GetRevision()
 		}
-		res, err := client.Call(ctx, c.Backups.SetBackupPolicy, req)
+		res, err := c.Backups.SetBackupPolicy(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -126,7 +126,7 @@ func policyRunCommand(sess *session.Session) *cobra.Command {
 	}
 	follow := addFollower(sess, cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Backups.RunBackupPolicy, &argonv1.RunBackupPolicyRequest{Name: args[0]})
+		res, err := c.Backups.RunBackupPolicy(ctx, &argonv1.RunBackupPolicyRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -141,7 +141,7 @@ func policyRemoveCommand(sess *session.Session) *cobra.Command {
 		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, policyNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "backup policy %s removed", func(name string) error {
-				_, err := client.Call(ctx, c.Backups.RemoveBackupPolicy, &argonv1.RemoveBackupPolicyRequest{Name: name})
+				_, err := c.Backups.RemoveBackupPolicy(ctx, &argonv1.RemoveBackupPolicyRequest{Name: name})
 				return err
 			})
 		}),

@@ -91,7 +91,7 @@ func targetShowCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Backups.GetBackupTarget, &argonv1.GetBackupTargetRequest{Name: args[0]})
+		res, err := c.Backups.GetBackupTarget(ctx, &argonv1.GetBackupTargetRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -140,7 +140,7 @@ stay in the repositories. Without a terminal, the command requires --yes.`,
 	yes.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "backup target %s removed", func(name string) error {
-			res, err := client.Call(ctx, c.Backups.GetBackupTarget, &argonv1.GetBackupTargetRequest{Name: name})
+			res, err := c.Backups.GetBackupTarget(ctx, &argonv1.GetBackupTargetRequest{Name: name})
 			if err != nil {
 				return err
 			}
@@ -148,7 +148,7 @@ stay in the repositories. Without a terminal, the command requires --yes.`,
 			if err := confirm.Ask(ctx, sess, yes, output.Wrap(loss, output.HelpWidth), name); err != nil {
 				return err
 			}
-			_, err = client.Call(ctx, c.Backups.RemoveBackupTarget, &argonv1.RemoveBackupTargetRequest{Name: name, Revision: res.GetTarget().GetMeta().GetRevision()})
+			_, err = c.Backups.RemoveBackupTarget(ctx, &argonv1.RemoveBackupTargetRequest{Name: name, Revision: res.GetTarget().GetMeta().GetRevision()})
 			return err
 		})
 	})

@@ -68,7 +68,7 @@ The score covers all columns, and is 0 when all servers are equally loaded.`,
 }
 
 func showBalance(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, assumeRequested bool) error {
-	res, err := client.Call(ctx, c.Cluster.ShowBalance, &argonv1.ShowBalanceRequest{AssumeRequested: assumeRequested})
+	res, err := c.Cluster.ShowBalance(ctx, &argonv1.ShowBalanceRequest{AssumeRequested: assumeRequested})
 	if err != nil {
 		return err
 	}
@@ -166,7 +166,7 @@ Pinned machines are not moved.`,
 		if *dry {
 			return showBalance(ctx, sess, c, *f, true)
 		}
-		res, err := client.Call(ctx, c.Cluster.RunBalance, &argonv1.RunBalanceRequest{})
+		res, err := c.Cluster.RunBalance(ctx, &argonv1.RunBalanceRequest{})
 		if err != nil {
 			return err
 		}

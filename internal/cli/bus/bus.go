@@ -166,7 +166,7 @@ func buses(ctx context.Context, c *client.Client) (list []*argonv1.AppView, err 
 }
 
 func busOf(ctx context.Context, c *client.Client, name string) (*argonv1.AppView, error) {
-	res, err := client.Call(ctx, c.Apps.GetApp, &argonv1.GetAppRequest{Name: name})
+	res, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: name})
 	if err == nil && !isBus(res.GetApp()) {
 		err = fmt.Errorf("app %s is not a message bus: see `argon bus ls`", name)
 	}

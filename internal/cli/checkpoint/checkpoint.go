@@ -107,7 +107,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Checkpoints.GetCheckpoint, &argonv1.GetCheckpointRequest{Name: args[0]})
+		res, err := c.Checkpoints.GetCheckpoint(ctx, &argonv1.GetCheckpointRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -153,7 +153,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "checkpoint %s removed", func(name string) error {
-			_, err := client.Call(ctx, c.Checkpoints.RemoveCheckpoint, &argonv1.RemoveCheckpointRequest{Name: name})
+			_, err := c.Checkpoints.RemoveCheckpoint(ctx, &argonv1.RemoveCheckpointRequest{Name: name})
 			return err
 		})
 	})

@@ -85,7 +85,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		s, err := client.Call(ctx, c.Cluster.Status, &argonv1.StatusRequest{})
+		s, err := c.Cluster.Status(ctx, &argonv1.StatusRequest{})
 		if err != nil {
 			return err
 		}
@@ -134,7 +134,7 @@ run ` + "`argon login`" + ` again to trust the new CA.`,
 		Example: "  argon cluster rotate-ca\n  argon cluster show",
 		Args:    command.NoArgs,
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-			if _, err := client.Call(ctx, c.Cluster.RotateCa, &argonv1.RotateCaRequest{}); err != nil {
+			if _, err := c.Cluster.RotateCa(ctx, &argonv1.RotateCaRequest{}); err != nil {
 				return err
 			}
 			fmt.Fprintln(sess.Out, "CA rotation started; `argon cluster show` shows the progress")
@@ -188,7 +188,7 @@ by the same amount.`,
 		if err := importAllow.complete(ctx, c, req); err != nil {
 			return err
 		}
-		res, err := client.Call(ctx, c.Cluster.SetCluster, req)
+		res, err := c.Cluster.SetCluster(ctx, req)
 		if err != nil {
 			return err
 		}

@@ -101,7 +101,7 @@ func (c *consoleFlags) install(ctx context.Context, sess *session.Session, api *
 	if c.upload == nil {
 		return nil
 	}
-	res, err := client.Call(ctx, api.Cluster.SetConsoleCertificate, c.upload)
+	res, err := api.Cluster.SetConsoleCertificate(ctx, c.upload)
 	if err != nil {
 		return err
 	}

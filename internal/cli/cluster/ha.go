@@ -40,7 +40,7 @@ func haPauseCommand(sess *session.Session) *cobra.Command {
 		down: "fencing is still active on %s, which the cluster cannot reach",
 		done: "high availability is paused; end the pause with `argon cluster ha resume`",
 		request: func(ctx context.Context, c *client.Client) (*argonv1.HaStatus, error) {
-			res, err := client.Call(ctx, c.Cluster.PauseHa, &argonv1.PauseHaRequest{})
+			res, err := c.Cluster.PauseHa(ctx, &argonv1.PauseHaRequest{})
 			return res.GetStatus(), err
 		},
 	}.command(sess, "Suspend fencing and failover for planned network maintenance",
@@ -58,7 +58,7 @@ func haResumeCommand(sess *session.Session) *cobra.Command {
 		down: "fencing is still suspended on %s, which the cluster cannot reach: workloads there fail over only after `argon server confirm-off`",
 		done: "high availability is active",
 		request: func(ctx context.Context, c *client.Client) (*argonv1.HaStatus, error) {
-			res, err := client.Call(ctx, c.Cluster.ResumeHa, &argonv1.ResumeHaRequest{})
+			res, err := c.Cluster.ResumeHa(ctx, &argonv1.ResumeHaRequest{})
 			return res.GetStatus(), err
 		},
 	}.command(sess, "Restore fencing and failover after a pause",
@@ -125,7 +125,7 @@ func (h haChange) await(ctx context.Context, sess *session.Session, c *client.Cl
 			return nil, fmt.Errorf("still %s after %v; the request remains in effect", h.progress(status), timeout)
 		case <-time.After(watch.PollInterval):
 		}
-		res, err := client.Call(ctx, c.Cluster.GetHa, &argonv1.GetHaRequest{})
+		res, err := c.Cluster.GetHa(ctx, &argonv1.GetHaRequest{})
 		if err != nil && !watch.IsTransient(err) {
 			return nil, err
 		}

@@ -28,7 +28,7 @@ func (e *importAllowEdit) complete(ctx context.Context, c *client.Client, req *a
 	if !e.given() {
 		return nil
 	}
-	status, err := client.Call(ctx, c.Cluster.Status, &argonv1.StatusRequest{})
+	status, err := c.Cluster.Status(ctx, &argonv1.StatusRequest{})
 	if err != nil {
 		return err
 	}

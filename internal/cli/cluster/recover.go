@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
@@ -80,7 +79,7 @@ func backupCluster(ctx context.Context, sess *session.Session, c *client.Client,
 }
 
 func receiveBackup(ctx context.Context, c *client.Client, to io.Writer) (size int64, err error) {
-	stream, err := c.Cluster.BackupCluster(ctx, connect.NewRequest(&argonv1.BackupClusterRequest{}))
+	stream, err := c.Cluster.BackupCluster(ctx, &argonv1.BackupClusterRequest{})
 	if err != nil {
 		return 0, err
 	}

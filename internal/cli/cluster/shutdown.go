@@ -71,7 +71,7 @@ some have. To start them without restarting a server, use --cancel.`,
 }
 
 func shutDown(ctx context.Context, sess *session.Session, c *client.Client, wait cliflag.Wait, f output.Format) error {
-	res, err := client.Call(ctx, c.Cluster.ShutDownCluster, &argonv1.ShutDownClusterRequest{})
+	res, err := c.Cluster.ShutDownCluster(ctx, &argonv1.ShutDownClusterRequest{})
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func shutDown(ctx context.Context, sess *session.Session, c *client.Client, wait
 }
 
 func cancelShutdown(ctx context.Context, sess *session.Session, c *client.Client, f output.Format) error {
-	res, err := client.Call(ctx, c.Cluster.CancelClusterShutdown, &argonv1.CancelClusterShutdownRequest{})
+	res, err := c.Cluster.CancelClusterShutdown(ctx, &argonv1.CancelClusterShutdownRequest{})
 	switch {
 	case err != nil:
 		return err
@@ -130,7 +130,7 @@ func waitShutdown(ctx context.Context, sess *session.Session, c *client.Client, 
 			}
 			return nil, fmt.Errorf("shut down cluster: timed out after %v while %s%s; %s", timeout, describeShutdown(last), problem, shutdownContinues)
 		}
-		switch s, err := client.Call(bounded, c.Cluster.Status, &argonv1.StatusRequest{}); {
+		switch s, err := c.Cluster.Status(bounded, &argonv1.StatusRequest{}); {
 		case bounded.Err() != nil:
 		case err != nil && !watch.IsTransient(err) && connect.CodeOf(err) != connect.CodeCanceled: // The user did not cancel the call.
 			return nil, err

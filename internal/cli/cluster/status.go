@@ -31,7 +31,7 @@ func NewStatusCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		s, err := client.Call(ctx, c.Cluster.Status, &argonv1.StatusRequest{})
+		s, err := c.Cluster.Status(ctx, &argonv1.StatusRequest{})
 		if err != nil {
 			return err
 		}

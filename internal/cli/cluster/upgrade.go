@@ -35,7 +35,7 @@ command fails and prints the reasons.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		res, err := client.Call(ctx, c.Cluster.CheckUpgrade, &argonv1.CheckUpgradeRequest{})
+		res, err := c.Cluster.CheckUpgrade(ctx, &argonv1.CheckUpgradeRequest{})
 		if err != nil {
 			return err
 		}

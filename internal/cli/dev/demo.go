@@ -201,7 +201,7 @@ func (d *demo) importGuest(ctx context.Context) (string, error) {
 }
 
 func (d *demo) create(ctx context.Context) (string, error) {
-	_, err := client.Call(ctx, d.api.Machines.CreateMachine, &argonv1.CreateMachineRequest{
+	_, err := d.api.Machines.CreateMachine(ctx, &argonv1.CreateMachineRequest{
 		Name: demoMachine, Image: demoImage, Replicas: 2, On: d.share.GetFileServer().GetServerName(), Spec: &argonv1.MachineSpec{
 			MemoryBytes: demoMemory,
 			Ports:       []*argonv1.PublishedPort{{ClusterPort: demoPort, GuestPort: guestPort}},

@@ -56,7 +56,7 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 		if s.GetSingleton() {
 			s.Template.Ports = []*argonv1.PublishedPort{{ClusterPort: demoDBPort, GuestPort: guestPort}}
 		}
-		if _, err := client.Call(ctx, d.api.Apps.CreateApp, &argonv1.CreateAppRequest{Name: name, Spec: s}); err != nil {
+		if _, err := d.api.Apps.CreateApp(ctx, &argonv1.CreateAppRequest{Name: name, Spec: s}); err != nil {
 			return err
 		}
 		_, err := d.appAtDesiredState(ctx, name)

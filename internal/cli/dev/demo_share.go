@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
@@ -35,13 +34,13 @@ func (d *demo) createShare(ctx context.Context) (seen string, err error) {
 		return "skipped: requires root, runc, nfs-ganesha-vfs and xfsprogs", err
 	}
 	req := &argonv1.CreateShareRequest{Name: demoShare, Spec: &argonv1.ShareSpec{SizeBytes: demoShareBytes, Replicas: 3}}
-	if _, err := client.Call(ctx, d.api.Shares.CreateShare, req); err != nil {
+	if _, err := d.api.Shares.CreateShare(ctx, req); err != nil {
 		return "", err
 	}
 	if _, err := d.appAtDesiredState(ctx, demoShare); err != nil {
 		return "", err
 	}
-	res, err := client.Call(ctx, d.api.Shares.GetShare, &argonv1.GetShareRequest{Name: demoShare})
+	res, err := d.api.Shares.GetShare(ctx, &argonv1.GetShareRequest{Name: demoShare})
 	d.share = res.GetShare()
 	return fmt.Sprintf("share %s is served by %s", demoShare, d.share.GetFileServer().GetServerName()), err
 }
@@ -75,7 +74,7 @@ func (d *demo) startWriter(ctx context.Context, name string, on *devcluster.Serv
 	if err != nil {
 		return fmt.Errorf("parse the address of share %s: %w", demoShare, err)
 	}
-	_, err = client.Call(ctx, d.api.Machines.CreateMachine, &argonv1.CreateMachineRequest{
+	_, err = d.api.Machines.CreateMachine(ctx, &argonv1.CreateMachineRequest{
 		Name: name, Image: demoImage, Replicas: 2, On: on.Name,
 		Spec: &argonv1.MachineSpec{MemoryBytes: demoMemory, Shares: []*argonv1.ShareMount{{Name: demoShare}}},
 	})

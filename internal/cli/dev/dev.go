@@ -14,7 +14,6 @@ import (
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
@@ -115,7 +114,7 @@ func printLoginLink(ctx context.Context, sess *session.Session, s *devcluster.Se
 		return err
 	}
 	defer c.Close()
-	link, err := client.Call(ctx, c.Auth.CreateLoginLink, &argonv1.CreateLoginLinkRequest{})
+	link, err := c.Auth.CreateLoginLink(ctx, &argonv1.CreateLoginLinkRequest{})
 	if err != nil {
 		return err
 	}

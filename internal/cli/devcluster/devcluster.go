@@ -18,7 +18,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
@@ -199,7 +198,7 @@ func (c *Cluster) form(ctx context.Context, settings *argonv1.Settings) error {
 	}
 	defer api.Close()
 	c.progress("initializing the cluster on " + first.Name)
-	_, err = client.Call(ctx, api.Cluster.Init, &argonv1.InitRequest{
+	_, err = api.Cluster.Init(ctx, &argonv1.InitRequest{
 		ClusterName: "dev", ServerName: first.Name, Zone: first.Zone, DataAddress: first.DataAddress, Settings: settings,
 	})
 	if err != nil {
@@ -210,7 +209,7 @@ func (c *Cluster) form(ctx context.Context, settings *argonv1.Settings) error {
 		if s == first {
 			return nil
 		}
-		token, err := client.Call(ctx, api.Cluster.CreateToken, &argonv1.CreateTokenRequest{})
+		token, err := api.Cluster.CreateToken(ctx, &argonv1.CreateTokenRequest{})
 		if err != nil {
 			return first.wrapError("token", err)
 		}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -34,7 +33,7 @@ func (s *Server) waitForAPI(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	for {
-		_, err := client.Call(ctx, api.Cluster.Status, &argonv1.StatusRequest{})
+		_, err := api.Cluster.Status(ctx, &argonv1.StatusRequest{})
 		if err == nil {
 			return nil
 		}
@@ -69,7 +68,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 		}
 		defer api.Close()
 		for {
-			status, err := client.Call(ctx, api.Cluster.Status, &argonv1.StatusRequest{})
+			status, err := api.Cluster.Status(ctx, &argonv1.StatusRequest{})
 			missing := "not responding"
 			if err == nil {
 				missing = notReadyReason(status, len(c.servers))

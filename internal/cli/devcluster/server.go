@@ -317,7 +317,7 @@ func (s *Server) join(ctx context.Context, address, token string) error {
 		return err
 	}
 	defer api.Close()
-	_, err = client.Call(ctx, api.Cluster.Join, &argonv1.JoinRequest{
+	_, err = api.Cluster.Join(ctx, &argonv1.JoinRequest{
 		Address: address, Token: token, ServerName: s.Name, Zone: s.Zone, DataAddress: s.DataAddress, Witness: s.Witness,
 	})
 	if err != nil {

@@ -66,7 +66,7 @@ host is using is never taken.`,
 	}
 	f, spec := cliflag.AddFormat(cmd), addSpecFlags(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.DevicePools.CreateDevicePool, &argonv1.CreateDevicePoolRequest{Name: args[0], Spec: spec})
+		res, err := c.DevicePools.CreateDevicePool(ctx, &argonv1.CreateDevicePoolRequest{Name: args[0], Spec: spec})
 		if err != nil {
 			return err
 		}
@@ -99,7 +99,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.DevicePools.GetDevicePool, &argonv1.GetDevicePoolRequest{Name: args[0]})
+		res, err := c.DevicePools.GetDevicePool(ctx, &argonv1.GetDevicePoolRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -126,7 +126,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 		if len(mask.GetPaths()) == 0 {
 			return command.Usagef(cmd, "specify at least one setting to change")
 		}
-		res, err := client.Call(ctx, c.DevicePools.SetDevicePool, &argonv1.SetDevicePoolRequest{Name: args[0], Spec: spec, UpdateMask: mask})
+		res, err := c.DevicePools.SetDevicePool(ctx, &argonv1.SetDevicePoolRequest{Name: args[0], Spec: spec, UpdateMask: mask})
 		if err != nil {
 			return err
 		}
@@ -141,7 +141,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, names),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "device pool %s removed", func(name string) error {
-				_, err := client.Call(ctx, c.DevicePools.RemoveDevicePool, &argonv1.RemoveDevicePoolRequest{Name: name})
+				_, err := c.DevicePools.RemoveDevicePool(ctx, &argonv1.RemoveDevicePoolRequest{Name: name})
 				return err
 			})
 		}),

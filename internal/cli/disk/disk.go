@@ -51,7 +51,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 // disksOf returns the disks of a server, or of all servers if server is empty.
 func disksOf(ctx context.Context, c *client.Client, server string) (disks []*argonv1.DiskView, err error) {
 	if server != "" {
-		res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: server})
+		res, err := c.Servers.GetServer(ctx, &argonv1.GetServerRequest{Name: server})
 		return res.GetServer().GetDisks(), err
 	}
 	servers, err := query.Collect(client.All(ctx, c.Servers.ListServers, &argonv1.ListServersRequest{}, (*argonv1.ListServersResponse).GetServers))
@@ -130,7 +130,7 @@ replicas are adopted.`,
 // would be formatted or if replicas that are already on it would be adopted.
 func addDisk(ctx context.Context, sess *session.Session, c *client.Client, confirmFlag confirm.Flag, req *argonv1.AddDiskRequest) error {
 	req.DryRun = true
-	res, err := client.Call(ctx, c.Servers.AddDisk, req)
+	res, err := c.Servers.AddDisk(ctx, req)
 	if err == nil && res.GetFormats() {
 		lines := []string{fmt.Sprintf("%s is %s.", req.GetPath(), res.GetFound()), "It will be formatted. Any raw data on it will be lost."}
 		err = confirm.Ask(ctx, sess, confirmFlag, lines, path.Base(req.GetPath()))
@@ -165,7 +165,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 		if *use {
 			req.Leaving = new(false)
 		}
-		_, err := client.Call(ctx, c.Servers.SetDisk, req)
+		_, err := c.Servers.SetDisk(ctx, req)
 		return err
 	})
 }
@@ -182,7 +182,7 @@ but receives no new replicas.`,
 }
 
 func removeDisk(ctx context.Context, c *client.Client, args []string) error {
-	_, err := client.Call(ctx, c.Servers.SetDisk, &argonv1.SetDiskRequest{Name: args[0], Disk: args[1], Leaving: new(true)})
+	_, err := c.Servers.SetDisk(ctx, &argonv1.SetDiskRequest{Name: args[0], Disk: args[1], Leaving: new(true)})
 	return err
 }
 

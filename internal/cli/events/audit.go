@@ -32,7 +32,7 @@ entries, use "argon events --kind audit -f -o json".`,
 	cmd.Flags().StringVar(&req.Name, "name", "", "show only entries about the object with this name")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		req.Since, req.Until = since.At(sess.Now()), until.At(sess.Now())
-		res, err := client.Call(ctx, c.Events.ListEvents, req)
+		res, err := c.Events.ListEvents(ctx, req)
 		if err != nil {
 			return err
 		}

@@ -73,7 +73,7 @@ who requested changes, console sessions and exports.`,
 		}
 		req := &argonv1.ListEventsRequest{Limit: flags.limit, Kind: flags.kind, Name: flags.name, Server: flags.server}
 		req.Since, req.Until = flags.since.At(sess.Now()), flags.until.At(sess.Now())
-		res, err := client.Call(ctx, c.Events.ListEvents, req)
+		res, err := c.Events.ListEvents(ctx, req)
 		if err != nil {
 			return err
 		}

@@ -78,7 +78,7 @@ func (r *ruleEdits) complete(ctx context.Context, c *client.Client, req *argonv1
 	if !r.given() {
 		return nil
 	}
-	res, err := client.Call(ctx, c.Firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: req.GetName()})
+	res, err := c.Firewall.GetFirewallRule(ctx, &argonv1.GetFirewallRuleRequest{Name: req.GetName()})
 	if err != nil {
 		return err
 	}

@@ -73,7 +73,7 @@ label:KEY=VALUE. The remote side also accepts addresses and subnets. An omitted
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
-		res, err := client.Call(ctx, c.Firewall.CreateFirewallRule, req)
+		res, err := c.Firewall.CreateFirewallRule(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -117,7 +117,7 @@ single entries, use the --add-* and --remove-* flags.`,
 		if err := edits.complete(ctx, c, req); err != nil {
 			return err
 		}
-		res, err := client.Call(ctx, c.Firewall.SetFirewallRule, req)
+		res, err := c.Firewall.SetFirewallRule(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -159,7 +159,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: args[0]})
+		res, err := c.Firewall.GetFirewallRule(ctx, &argonv1.GetFirewallRuleRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -178,7 +178,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "rule %s removed", func(name string) error {
-			_, err := client.Call(ctx, c.Firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: name})
+			_, err := c.Firewall.RemoveFirewallRule(ctx, &argonv1.RemoveFirewallRuleRequest{Name: name})
 			return err
 		})
 	})

@@ -63,7 +63,7 @@ addresses in the external network.`,
 		if err != nil {
 			return err
 		}
-		res, err := client.Call(ctx, c.FloatingIPs.CreateFloatingIP, &argonv1.CreateFloatingIPRequest{
+		res, err := c.FloatingIPs.CreateFloatingIP(ctx, &argonv1.CreateFloatingIPRequest{
 			Name: args[0], Spec: &argonv1.FloatingIPSpec{NetworkId: *network, Ips: *ips, To: target},
 		})
 		if err != nil {
@@ -104,7 +104,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.FloatingIPs.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: args[0]})
+		res, err := c.FloatingIPs.GetFloatingIP(ctx, &argonv1.GetFloatingIPRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -130,7 +130,7 @@ has released the address or is fenced.`,
 		if err != nil {
 			return err
 		}
-		res, err := client.Call(ctx, c.FloatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: args[0], To: target})
+		res, err := c.FloatingIPs.SetFloatingIP(ctx, &argonv1.SetFloatingIPRequest{Name: args[0], To: target})
 		if err != nil {
 			return err
 		}
@@ -170,7 +170,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "floating IP %s removed", func(name string) error {
-			_, err := client.Call(ctx, c.FloatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: name})
+			_, err := c.FloatingIPs.RemoveFloatingIP(ctx, &argonv1.RemoveFloatingIPRequest{Name: name})
 			if err == nil {
 				_, err = awaitRelease(ctx, sess, c, name, "removal")
 			}

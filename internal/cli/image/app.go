@@ -97,7 +97,7 @@ func RemoveUnused(ctx context.Context, sess *session.Session, c *client.Client, 
 	if name == "" {
 		return
 	}
-	if _, err := client.Call(ctx, c.Images.RemoveImage, &argonv1.RemoveImageRequest{Name: name}); err == nil { // An error means that the image is in use.
+	if _, err := c.Images.RemoveImage(ctx, &argonv1.RemoveImageRequest{Name: name}); err == nil { // An error means that the image is in use.
 		fmt.Fprintf(sess.Err, "unused image %s removed\n", name)
 	}
 }

@@ -179,7 +179,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Images.GetImage, &argonv1.GetImageRequest{Name: args[0]})
+		res, err := c.Images.GetImage(ctx, &argonv1.GetImageRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -274,10 +274,10 @@ background if this command is interrupted.`,
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		for _, name := range args {
 			err := watch.RemoveBase(ctx, sess, c, "image "+name, noWait, func() ([]string, error) {
-				res, err := client.Call(ctx, c.Images.RemoveImage, &argonv1.RemoveImageRequest{Name: name, Flatten: flatten})
+				res, err := c.Images.RemoveImage(ctx, &argonv1.RemoveImageRequest{Name: name, Flatten: flatten})
 				return res.GetWaitsFor(), err
 			}, func() (bool, error) {
-				_, err := client.Call(ctx, c.Images.GetImage, &argonv1.GetImageRequest{Name: name})
+				_, err := c.Images.GetImage(ctx, &argonv1.GetImageRequest{Name: name})
 				return watch.IsNotFound(err)
 			})
 			if err != nil {

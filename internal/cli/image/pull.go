@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -29,7 +28,7 @@ func AddPullFlag(cmd *cobra.Command, to *argonv1.PullPolicy) {
 
 // pull calls PullImage, shows its progress and warnings, and returns its last message.
 func pull(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.PullImageRequest) (*argonv1.PullImageResponse, error) {
-	stream, err := c.Images.PullImage(ctx, connect.NewRequest(req))
+	stream, err := c.Images.PullImage(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -84,7 +83,7 @@ that no app revision, instance or volume uses. The cluster also does this after
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&req.DryRun, "dry-run", false, "list the images without removing them")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		res, err := client.Call(ctx, c.Images.PruneImages, req)
+		res, err := c.Images.PruneImages(ctx, req)
 		if err != nil {
 			return err
 		}

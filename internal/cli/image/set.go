@@ -32,7 +32,7 @@ keeps its replica.`,
 	cmd.PreRunE = cliflag.CheckChangedReplicas(&req.Replicas)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
-		res, err := client.Call(ctx, c.Images.SetImage, req)
+		res, err := c.Images.SetImage(ctx, req)
 		if err != nil {
 			return err
 		}

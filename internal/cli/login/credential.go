@@ -55,7 +55,7 @@ func tokenCreateCommand(sess *session.Session) *cobra.Command {
 			return command.Usagef(cmd, "--ttl must be positive: every API token expires")
 		}
 		req.Ttl = durationpb.New(*ttl)
-		res, err := client.Call(ctx, c.Auth.CreateApiToken, req)
+		res, err := c.Auth.CreateApiToken(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -93,7 +93,7 @@ func (k credentials) removeCommand() *cobra.Command {
 		Args: command.TakesSome("ID"), ValidArgsFunction: completion.Each(k.sess, ids),
 		RunE: k.sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return k.sess.ForEach(args, k.noun+" %s revoked", func(id string) error {
-				_, err := client.Call(ctx, c.Auth.RemoveCredential, &argonv1.RemoveCredentialRequest{Name: id})
+				_, err := c.Auth.RemoveCredential(ctx, &argonv1.RemoveCredentialRequest{Name: id})
 				return err
 			})
 		}),

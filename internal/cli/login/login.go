@@ -79,7 +79,7 @@ func (a *attempt) run(ctx context.Context) error {
 	}
 	credentials.Token, credentials.Servers = res.GetToken(), cliflag.AddEntries(strings.Split(a.sess.Server, ","), res.GetServers(), strings.TrimSpace)
 	me, err := withClient(ctx, a.sess.Server, credentials, func(ctx context.Context, c *client.Client) (*argonv1.WhoAmIResponse, error) {
-		return client.Call(ctx, c.Auth.WhoAmI, &argonv1.WhoAmIRequest{})
+		return c.Auth.WhoAmI(ctx, &argonv1.WhoAmIRequest{})
 	})
 	if err != nil {
 		return err
@@ -124,7 +124,7 @@ func chooseProject(roles []*argonv1.RoleBinding, preferred string) string {
 func (a *attempt) trustedCA(ctx context.Context, dir string) ([]byte, error) {
 	if saved, err := client.LoadWithToken(dir, ""); err == nil {
 		options, err := withClient(ctx, a.sess.Server, saved, func(ctx context.Context, c *client.Client) (*argonv1.GetLoginOptionsResponse, error) {
-			return client.Call(ctx, c.Auth.GetLoginOptions, &argonv1.GetLoginOptionsRequest{})
+			return c.Auth.GetLoginOptions(ctx, &argonv1.GetLoginOptionsRequest{})
 		})
 		if ca := []byte(options.GetCaCertificatePem()); err == nil {
 			return ca, a.checkFingerprint(ca)
@@ -166,24 +166,24 @@ func (a *attempt) authenticate(ctx context.Context, c *client.Client) (res *argo
 	if password.Password, err = a.passwords.Read(ctx, "password"); err != nil {
 		return nil, err
 	}
-	if res, err = client.Call(ctx, c.Auth.Login, req); !res.GetTotpRequired() {
+	if res, err = c.Auth.Login(ctx, req); !res.GetTotpRequired() {
 		return res, err
 	}
 	if password.TotpCode, err = a.passwords.Read(ctx, "TOTP code"); err != nil {
 		return nil, err
 	}
-	return client.Call(ctx, c.Auth.Login, req)
+	return c.Auth.Login(ctx, req)
 }
 
 func (a *attempt) deviceFlow(ctx context.Context, c *client.Client) (*argonv1.LoginResponse, error) {
-	device, err := client.Call(ctx, c.Auth.BeginDeviceLogin, &argonv1.BeginDeviceLoginRequest{})
+	device, err := c.Auth.BeginDeviceLogin(ctx, &argonv1.BeginDeviceLoginRequest{})
 	if err != nil {
 		return nil, err
 	}
 	fmt.Fprintf(a.sess.Err, "open %s and confirm the code %s\n", device.GetVerificationUri(), device.GetUserCode())
 	defer a.sess.StartProgress("waiting for the login to be approved").Stop()
 	for { // Each call waits for one polling interval, and fails once the code has expired.
-		res, err := client.Call(ctx, c.Auth.Login, &argonv1.LoginRequest{Method: &argonv1.LoginRequest_DeviceCode{DeviceCode: device.GetDeviceCode()}})
+		res, err := c.Auth.Login(ctx, &argonv1.LoginRequest{Method: &argonv1.LoginRequest_DeviceCode{DeviceCode: device.GetDeviceCode()}})
 		if !res.GetPending() {
 			return res, err
 		}
@@ -204,7 +204,7 @@ func NewLogoutCommand(sess *session.Session) *cobra.Command {
 				return fmt.Errorf("%s holds no login", dir)
 			}
 			_, err = withClient(cmd.Context(), cmp.Or(sess.Server, strings.Join(saved.Servers, ",")), saved, func(ctx context.Context, c *client.Client) (*argonv1.LogoutResponse, error) {
-				return client.Call(ctx, c.Auth.Logout, &argonv1.LogoutRequest{})
+				return c.Auth.Logout(ctx, &argonv1.LogoutRequest{})
 			})
 			if err != nil && connect.CodeOf(err) != connect.CodeUnauthenticated {
 				sess.Warn([]string{"the token stays valid until it expires or is removed: " + command.DescribeError(err)})

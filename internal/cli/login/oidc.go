@@ -43,7 +43,7 @@ users have no rights until you map a group with "argon group set --oidc-group".`
 	flags.String("ca-file", "", "verify the provider with the CA certificates in `FILE` instead of the system roots")
 	completion.Files(cmd, "client-secret-file", "ca-file")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		old, err := client.Call(ctx, c.Access.GetIdentityProvider, &argonv1.GetIdentityProviderRequest{})
+		old, err := c.Access.GetIdentityProvider(ctx, &argonv1.GetIdentityProviderRequest{})
 		if err != nil {
 			return err
 		}
@@ -80,7 +80,7 @@ func oidcShowCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{Use: "show", Short: "Show the identity provider", Example: "  argon oidc show", Args: command.NoArgs}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		res, err := client.Call(ctx, c.Access.GetIdentityProvider, &argonv1.GetIdentityProviderRequest{})
+		res, err := c.Access.GetIdentityProvider(ctx, &argonv1.GetIdentityProviderRequest{})
 		if err != nil {
 			return err
 		}
@@ -96,7 +96,7 @@ func oidcRemoveCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm", Short: "Disable single sign-on and lock out its users", Example: "  argon oidc rm", Args: command.NoArgs,
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-			if _, err := client.Call(ctx, c.Access.SetIdentityProvider, &argonv1.SetIdentityProviderRequest{}); err != nil {
+			if _, err := c.Access.SetIdentityProvider(ctx, &argonv1.SetIdentityProviderRequest{}); err != nil {
 				return err
 			}
 			fmt.Fprintln(sess.Out, "identity provider removed")

@@ -24,11 +24,11 @@ func NewWhoAmICommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{Use: "whoami", Short: "Show your user, roles and project", Example: "  argon whoami", Args: command.NoArgs}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		res, err := client.Call(ctx, c.Auth.WhoAmI, &argonv1.WhoAmIRequest{})
+		res, err := c.Auth.WhoAmI(ctx, &argonv1.WhoAmIRequest{})
 		if err != nil {
 			return err
 		}
-		options, err := client.Call(ctx, c.Auth.GetLoginOptions, &argonv1.GetLoginOptionsRequest{})
+		options, err := c.Auth.GetLoginOptions(ctx, &argonv1.GetLoginOptionsRequest{})
 		if err != nil {
 			return err
 		}
@@ -71,7 +71,7 @@ on first use.`,
 	f, req := cliflag.AddFormat(cmd), &argonv1.CreateLoginLinkRequest{}
 	addUserFlag(sess, cmd, &req.User, "create the link for the user `NAME` (cluster admins only)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		res, err := client.Call(ctx, c.Auth.CreateLoginLink, req)
+		res, err := c.Auth.CreateLoginLink(ctx, req)
 		if err != nil {
 			return err
 		}

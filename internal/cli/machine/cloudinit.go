@@ -108,7 +108,7 @@ keys and host keys.`,
 		return nil
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Machines.SetCloudInit, &argonv1.SetCloudInitRequest{Name: args[0], CloudInit: given})
+		res, err := c.Machines.SetCloudInit(ctx, &argonv1.SetCloudInitRequest{Name: args[0], CloudInit: given})
 		if err != nil {
 			return err
 		}

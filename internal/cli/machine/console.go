@@ -78,7 +78,7 @@ func console(ctx context.Context, sess *session.Session, c *client.Client, name 
 // printRetainedLog prints the last console output of a machine that is not running, and reports
 // whether there was any.
 func printRetainedLog(ctx context.Context, sess *session.Session, c *client.Client, name string) bool {
-	log, err := client.Call(ctx, c.Machines.ReadConsoleLog, &argonv1.ReadConsoleLogRequest{Name: name})
+	log, err := c.Machines.ReadConsoleLog(ctx, &argonv1.ReadConsoleLogRequest{Name: name})
 	if err != nil {
 		return false // The caller's "not running" error is more useful.
 	}

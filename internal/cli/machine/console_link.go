@@ -18,7 +18,7 @@ import (
 )
 
 // consoleStream is the client side of the Console RPC.
-type consoleStream = *connect.BidiStreamForClient[argonv1.ConsoleRequest, argonv1.ConsoleResponse]
+type consoleStream = *connect.BidiStreamForClientSimple[argonv1.ConsoleRequest, argonv1.ConsoleResponse]
 
 // consoleLink is a connection to a machine's console that reconnects when it breaks. One goroutine
 // copies output and another sends input.
@@ -47,7 +47,10 @@ const (
 
 // open connects to the machine's console. If that fails, it returns the error that the server sent.
 func (k *consoleLink) open(ctx context.Context) error {
-	stream := k.client.Machines.Console(ctx)
+	stream, err := k.client.Machines.Console(ctx)
+	if err != nil {
+		return err
+	}
 	if err := stream.Send(&argonv1.ConsoleRequest{Name: k.name, Shown: k.shown}); err != nil {
 		// Read the server's response to get the actual error.
 		_, err = stream.Receive()
@@ -65,7 +68,7 @@ func (k *consoleLink) open(ctx context.Context) error {
 
 // isStarting reports whether the machine is about to run, and describes its progress.
 func (k *consoleLink) isStarting(ctx context.Context) (why string, waits bool) {
-	res, err := client.Call(ctx, k.client.Machines.GetMachine, &argonv1.GetMachineRequest{Name: k.name})
+	res, err := k.client.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: k.name})
 	m := res.GetMachine().GetMachine()
 	if err != nil || !record.ToRun(m) || record.HasGuest(m) {
 		return "", false
@@ -142,7 +145,7 @@ func (k *consoleLink) reconnect(ctx context.Context) bool {
 			return false
 		case <-time.After(watch.PollInterval):
 		}
-		res, err := client.Call(ctx, k.client.Machines.GetMachine, &argonv1.GetMachineRequest{Name: k.name})
+		res, err := k.client.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: k.name})
 		m := res.GetMachine().GetMachine()
 		switch {
 		case err != nil && !watch.IsTransient(err):

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 
-	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -172,7 +171,7 @@ func create(ctx context.Context, sess *session.Session, c *client.Client, req *a
 }
 
 func createFromURL(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, url string) (*argonv1.CreateMachineResponse, error) {
-	stream, err := c.Machines.CreateMachineFromUrl(ctx, connect.NewRequest(&argonv1.CreateMachineFromUrlRequest{Machine: req, Url: url}))
+	stream, err := c.Machines.CreateMachineFromUrl(ctx, &argonv1.CreateMachineFromUrlRequest{Machine: req, Url: url})
 	if err != nil {
 		return nil, err
 	}

@@ -115,11 +115,11 @@ func diskSetCommand(sess *session.Session) *cobra.Command {
 		if boots {
 			req.Boot = volume
 		}
-		m, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: req.GetName()})
+		m, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: req.GetName()})
 		if err != nil || size.Bytes == 0 {
 			return err
 		}
-		v, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: volume})
+		v, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: volume})
 		if err != nil {
 			return err
 		}

@@ -75,7 +75,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: args[0]})
+		res, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -257,7 +257,7 @@ func startCommand(sess *session.Session) *cobra.Command {
 		if !known || said != (word != "") {
 			return command.Usagef(cmd, "invalid --boot %s (want once=cd, once=floppy, once=network or once=disk)", *boot)
 		}
-		if _, err := client.Call(ctx, c.Machines.StartMachine, &argonv1.StartMachineRequest{Name: args[0], BootOnce: once}); err != nil {
+		if _, err := c.Machines.StartMachine(ctx, &argonv1.StartMachineRequest{Name: args[0], BootOnce: once}); err != nil {
 			return err
 		}
 		return waitAndPrint(ctx, sess, c, args[0], wait, UntilRunning(), *f)
@@ -281,7 +281,7 @@ is powered off after its stop timeout, or immediately with --force.`,
 	wait.Add(cmd)
 	cmd.Flags().BoolVar(&force, "force", false, "power the machine off immediately instead of shutting it down")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		if _, err := client.Call(ctx, c.Machines.StopMachine, &argonv1.StopMachineRequest{Name: args[0], Force: force}); err != nil {
+		if _, err := c.Machines.StopMachine(ctx, &argonv1.StopMachineRequest{Name: args[0], Force: force}); err != nil {
 			return err
 		}
 		return waitAndPrint(ctx, sess, c, args[0], wait, untilStopped(), *f)

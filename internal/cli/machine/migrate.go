@@ -79,7 +79,7 @@ migration fails before the handover, the machine stays on its current server.`,
 }
 
 func printMigrationTargets(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, name string) error {
-	res, err := client.Call(ctx, c.Machines.ListMigrationTargets, &argonv1.ListMigrationTargetsRequest{Name: name})
+	res, err := c.Machines.ListMigrationTargets(ctx, &argonv1.ListMigrationTargetsRequest{Name: name})
 	if err != nil {
 		return err
 	}
@@ -106,11 +106,11 @@ func targetFit(t *argonv1.MigrationTarget) output.Cell {
 // requestMigration starts a migration, or cancels the one in progress.
 func requestMigration(ctx context.Context, c *client.Client, req *argonv1.MigrateMachineRequest, name string, cancel bool) (*argonv1.MachineView, error) {
 	if cancel {
-		res, err := client.Call(ctx, c.Machines.CancelMigration, &argonv1.CancelMigrationRequest{Name: name})
+		res, err := c.Machines.CancelMigration(ctx, &argonv1.CancelMigrationRequest{Name: name})
 		return res.GetMachine(), err
 	}
 	req.Name = name
-	res, err := client.Call(ctx, c.Machines.MigrateMachine, req)
+	res, err := c.Machines.MigrateMachine(ctx, req)
 	return res.GetMachine(), err
 }
 

@@ -79,7 +79,7 @@ func networkListCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: args[0]})
+		res, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}

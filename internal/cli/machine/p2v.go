@@ -64,7 +64,7 @@ type p2vDisk struct {
 // importHost runs one pass of a P2V import, which copies the disk data that changed since the
 // previous pass. After the final pass, it creates the machine.
 func importHost(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, f *p2vFlags) (*argonv1.MachineView, error) {
-	if _, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: req.GetName()}); err == nil {
+	if _, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: req.GetName()}); err == nil {
 		return nil, fmt.Errorf("machine import: machine %s already exists: choose another name", req.GetName())
 	}
 	attached, detach := context.WithCancel(ctx)
@@ -96,7 +96,7 @@ func importHost(ctx context.Context, sess *session.Session, c *client.Client, re
 		return nil, err
 	}
 	req.Replicas = 0 // the volumes already have their replica count
-	res, err := client.Call(ctx, c.Machines.CreateMachine, req)
+	res, err := c.Machines.CreateMachine(ctx, req)
 	return res.GetMachine(), err
 }
 
@@ -116,7 +116,7 @@ func prepareDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMach
 		if err := awaitDetached(ctx, c, []string{one.volume}); err != nil {
 			return nil, err
 		}
-		stream, err := c.Volumes.ConnectVolume(ctx, connect.NewRequest(&argonv1.ConnectVolumeRequest{Name: one.volume}))
+		stream, err := c.Volumes.ConnectVolume(ctx, &argonv1.ConnectVolumeRequest{Name: one.volume})
 		if err != nil {
 			return nil, err
 		}
@@ -134,7 +134,7 @@ func prepareDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMach
 // because the caller's next API call will report any volume that is still attached.
 func awaitDetached(ctx context.Context, c *client.Client, volumes []string) error {
 	for end := time.Now().Add(30 * time.Second); len(volumes) > 0 && time.Now().Before(end); {
-		res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: volumes[0]})
+		res, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: volumes[0]})
 		if err != nil {
 			return err
 		}
@@ -182,12 +182,13 @@ const p2vLabel = "absorbed"
 func ensureVolume(ctx context.Context, c *client.Client, one p2vDisk, req *argonv1.CreateMachineRequest) error {
 	const mib = 1 << 20
 	size := (uint64(one.about.Size) + mib - 1) / mib * mib
-	res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: one.volume})
+	res, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: one.volume})
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
-		_, err := client.Call(ctx, c.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{
+		_, err := c.Volumes.CreateVolume(ctx, &argonv1.CreateVolumeRequest{
 			Name: one.volume, SizeBytes: size, Replicas: req.GetReplicas(), Storage: req.GetStorage(), Labels: map[string]string{p2vLabel: one.volume},
 		})
+
 		return err
 	case err != nil:
 		return err

@@ -73,7 +73,7 @@ the guest's hostname does not change.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Machines.SetMachine, &argonv1.SetMachineRequest{Name: args[0], NewName: args[1]})
+		res, err := c.Machines.SetMachine(ctx, &argonv1.SetMachineRequest{Name: args[0], NewName: args[1]})
 		if err != nil {
 			return err
 		}
@@ -94,7 +94,7 @@ to its disks is lost. To shut it down cleanly first, use "restart".`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Machines.ResetMachine, &argonv1.ResetMachineRequest{Name: args[0]})
+		res, err := c.Machines.ResetMachine(ctx, &argonv1.ResetMachineRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -120,7 +120,7 @@ timeout, or immediately with --force.`,
 	wait.Add(cmd)
 	cmd.Flags().BoolVar(&force, "force", false, "power the machine off immediately instead of shutting it down")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Machines.RestartMachine, &argonv1.RestartMachineRequest{Name: args[0], Force: force})
+		res, err := c.Machines.RestartMachine(ctx, &argonv1.RestartMachineRequest{Name: args[0], Force: force})
 		if err != nil {
 			return err
 		}

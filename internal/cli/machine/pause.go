@@ -29,7 +29,7 @@ on another server and is no longer paused.`,
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		if _, err := client.Call(ctx, c.Machines.PauseMachine, &argonv1.PauseMachineRequest{Name: args[0]}); err != nil {
+		if _, err := c.Machines.PauseMachine(ctx, &argonv1.PauseMachineRequest{Name: args[0]}); err != nil {
 			return err
 		}
 		return waitAndPrint(ctx, sess, c, args[0], wait, waitGoal{record.PausedByRequest, argonv1.DesiredState_DESIRED_STATE_RUNNING}, *f)
@@ -49,7 +49,7 @@ func unpauseCommand(sess *session.Session) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		if _, err := client.Call(ctx, c.Machines.UnpauseMachine, &argonv1.UnpauseMachineRequest{Name: args[0]}); err != nil {
+		if _, err := c.Machines.UnpauseMachine(ctx, &argonv1.UnpauseMachineRequest{Name: args[0]}); err != nil {
 			return err
 		}
 		return waitAndPrint(ctx, sess, c, args[0], wait, UntilRunning(), *f)

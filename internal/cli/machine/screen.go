@@ -138,15 +138,18 @@ func ServeViewers(ctx context.Context, ln net.Listener, serve func(context.Conte
 	}
 }
 
-type displayStream = *connect.BidiStreamForClient[argonv1.DisplayRequest, argonv1.DisplayResponse]
+type displayStream = *connect.BidiStreamForClientSimple[argonv1.DisplayRequest, argonv1.DisplayResponse]
 
 // tryDisplay waits for the first message from a machine's display.
 func tryDisplay(ctx context.Context, c *client.Client, name string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream := c.Machines.Display(ctx)
+	stream, err := c.Machines.Display(ctx)
+	if err != nil {
+		return err
+	}
 	_ = stream.Send(&argonv1.DisplayRequest{Name: name}) // Receive returns the error
-	_, err := stream.Receive()
+	_, err = stream.Receive()
 	return err
 }
 
@@ -154,7 +157,10 @@ func tryDisplay(ctx context.Context, c *client.Client, name string) error {
 func ProxyDisplay(ctx context.Context, c *client.Client, name string, viewer net.Conn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream := c.Machines.Display(ctx)
+	stream, err := c.Machines.Display(ctx)
+	if err != nil {
+		return err
+	}
 	_ = stream.Send(&argonv1.DisplayRequest{Name: name}) // Receive returns the error
 	var typing sync.WaitGroup
 	defer typing.Wait()
@@ -225,7 +231,7 @@ operating systems show nothing on the screen after boot; use the console.`,
 const maxScreenshotBytes = 64 << 20
 
 func screenshot(ctx context.Context, c *client.Client, name string) ([]byte, error) {
-	stream, err := c.Machines.Screenshot(ctx, connect.NewRequest(&argonv1.ScreenshotRequest{Name: name}))
+	stream, err := c.Machines.Screenshot(ctx, &argonv1.ScreenshotRequest{Name: name})
 	if err != nil {
 		return nil, err
 	}

@@ -84,7 +84,7 @@ A configuration that no server could provide is rejected.`,
 
 // setMachine changes a machine and prints the changes that are still pending.
 func setMachine(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.SetMachineRequest, f output.Format) error {
-	res, err := client.Call(ctx, c.Machines.SetMachine, req)
+	res, err := c.Machines.SetMachine(ctx, req)
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
 	"github.com/google/renameio/v2"
 	"github.com/spf13/cobra"
 
@@ -204,7 +203,7 @@ func exportMachine(ctx context.Context, sess *session.Session, c *client.Client,
 		return 0, fmt.Errorf("machine export: %w", err)
 	}
 	defer out.Cleanup()
-	stream, err := c.Machines.ExportMachine(ctx, connect.NewRequest(req))
+	stream, err := c.Machines.ExportMachine(ctx, req)
 	if err != nil {
 		return 0, err
 	}

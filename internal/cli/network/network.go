@@ -97,7 +97,7 @@ machines join one VLAN of the bridge or NIC, and no addresses move.`,
 		} else if lan.GetRange()+lan.GetGateway()+peer.address != "" || lan.GetVlan() != 0 {
 			return command.Usagef(cmd, "--range, --gateway, --vlan and --bgp-peer require --bridge")
 		}
-		res, err := client.Call(ctx, c.Networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: args[0], Spec: spec})
+		res, err := c.Networks.CreateNetwork(ctx, &argonv1.CreateNetworkRequest{Name: args[0], Spec: spec})
 		if err != nil {
 			return err
 		}
@@ -136,7 +136,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Networks.GetNetwork, &argonv1.GetNetworkRequest{Name: args[0], Counters: true})
+		res, err := c.Networks.GetNetwork(ctx, &argonv1.GetNetworkRequest{Name: args[0], Counters: true})
 		if err != nil {
 			return err
 		}
@@ -157,7 +157,7 @@ firewall rule uses it.`,
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "network %s removed", func(name string) error {
-			_, err := client.Call(ctx, c.Networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: name})
+			_, err := c.Networks.RemoveNetwork(ctx, &argonv1.RemoveNetworkRequest{Name: name})
 			return err
 		})
 	})

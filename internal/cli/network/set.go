@@ -92,7 +92,7 @@ that time, if there is one.`,
 }
 
 func setNetwork(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, req *argonv1.SetNetworkRequest) error {
-	res, err := client.Call(ctx, c.Networks.SetNetwork, req)
+	res, err := c.Networks.SetNetwork(ctx, req)
 	if err != nil {
 		return err
 	}

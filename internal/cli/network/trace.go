@@ -52,7 +52,7 @@ external source address comes from the routing table of the sender's server.`,
 		return nil
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		res, err := client.Call(ctx, c.Networks.TraceNetwork, req)
+		res, err := c.Networks.TraceNetwork(ctx, req)
 		if err != nil {
 			return err
 		}

@@ -44,7 +44,7 @@ resolved. Warnings that already exist are reported too.`,
 		if err != nil {
 			return err
 		}
-		res, err := client.Call(ctx, c.Notifiers.CreateNotifier, &argonv1.CreateNotifierRequest{Name: args[0], Spec: req.GetSpec(), Secret: req.Secret})
+		res, err := c.Notifiers.CreateNotifier(ctx, &argonv1.CreateNotifierRequest{Name: args[0], Spec: req.GetSpec(), Secret: req.Secret})
 		if err != nil {
 			return err
 		}
@@ -74,7 +74,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Notifiers.GetNotifier, &argonv1.GetNotifierRequest{Name: args[0]})
+		res, err := c.Notifiers.GetNotifier(ctx, &argonv1.GetNotifierRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -99,7 +99,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 		if len(req.GetUpdateMask().GetPaths()) == 0 && req.Secret == nil {
 			return command.Usagef(cmd, "specify at least one setting to change")
 		}
-		res, err := client.Call(ctx, c.Notifiers.SetNotifier, req)
+		res, err := c.Notifiers.SetNotifier(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -114,7 +114,7 @@ func testCommand(sess *session.Session) *cobra.Command {
 		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, names),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "test message sent to notifier %s", func(name string) error {
-				_, err := client.Call(ctx, c.Notifiers.TestNotifier, &argonv1.TestNotifierRequest{Name: name})
+				_, err := c.Notifiers.TestNotifier(ctx, &argonv1.TestNotifierRequest{Name: name})
 				return err
 			})
 		}),
@@ -127,7 +127,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, names),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "notifier %s removed", func(name string) error {
-				_, err := client.Call(ctx, c.Notifiers.RemoveNotifier, &argonv1.RemoveNotifierRequest{Name: name})
+				_, err := c.Notifiers.RemoveNotifier(ctx, &argonv1.RemoveNotifierRequest{Name: name})
 				return err
 			})
 		}),

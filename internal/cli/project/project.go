@@ -45,7 +45,7 @@ func createCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		res, err := client.Call(ctx, c.Access.CreateProject, &argonv1.CreateProjectRequest{Name: args[0], Spec: spec})
+		res, err := c.Access.CreateProject(ctx, &argonv1.CreateProjectRequest{Name: args[0], Spec: spec})
 		if err != nil {
 			return err
 		}
@@ -66,7 +66,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 	flags.features.AddRemoval(cmd, "disallow", "withdraw the host access `FEATURE`")
 	flags.networks.AddRemoval(cmd, "remove-network", "stop sharing the bridged network `NAME` with the project")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		old, err := client.Call(ctx, c.Access.GetProject, &argonv1.GetProjectRequest{Name: args[0]})
+		old, err := c.Access.GetProject(ctx, &argonv1.GetProjectRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -74,7 +74,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		res, err := client.Call(ctx, c.Access.SetProject, &argonv1.SetProjectRequest{
+		res, err := c.Access.SetProject(ctx, &argonv1.SetProjectRequest{
 			Name: args[0], Spec: spec, Revision: old.GetProject().GetProject().GetMeta().GetRevision(),
 			UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"description", "quota", "host_access", "network_ids"}},
 		})
@@ -107,7 +107,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Access.GetProject, &argonv1.GetProjectRequest{Name: args[0]})
+		res, err := c.Access.GetProject(ctx, &argonv1.GetProjectRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -122,7 +122,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.ProjectNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "project %s removed", func(name string) error {
-				_, err := client.Call(ctx, c.Access.RemoveProject, &argonv1.RemoveProjectRequest{Name: name})
+				_, err := c.Access.RemoveProject(ctx, &argonv1.RemoveProjectRequest{Name: name})
 				return err
 			})
 		}),
@@ -137,7 +137,7 @@ func useCommand(sess *session.Session) *cobra.Command {
 			if sess.Server == "" {
 				return fmt.Errorf("the project is saved with a login, and this command uses the admin socket: set ARGON_PROJECT=%s instead", args[0])
 			}
-			if _, err := client.Call(ctx, c.Access.GetProject, &argonv1.GetProjectRequest{Name: args[0]}); err != nil {
+			if _, err := c.Access.GetProject(ctx, &argonv1.GetProjectRequest{Name: args[0]}); err != nil {
 				return err
 			}
 			return sess.ForEach(args, "using project %s", sess.SaveProject)

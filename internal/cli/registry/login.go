@@ -59,7 +59,7 @@ address (see "argon cluster set --help").`,
 		if err := l.read(ctx, sess); err != nil {
 			return fmt.Errorf("registry login: %w", err)
 		}
-		res, err := client.Call(ctx, c.Images.SetRegistry, &l.req)
+		res, err := c.Images.SetRegistry(ctx, &l.req)
 		if err != nil {
 			return err
 		}

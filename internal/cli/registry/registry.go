@@ -72,7 +72,7 @@ func logoutCommand(sess *session.Session) *cobra.Command {
 		Example: "  argon registry logout registry.example.com",
 		Args:    command.Takes("HOST[:PORT]"), ValidArgsFunction: completion.Args(sess, hosts),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			if _, err := client.Call(ctx, c.Images.RemoveRegistry, &argonv1.RemoveRegistryRequest{Name: args[0]}); err != nil {
+			if _, err := c.Images.RemoveRegistry(ctx, &argonv1.RemoveRegistryRequest{Name: args[0]}); err != nil {
 				return err
 			}
 			fmt.Fprintf(sess.Out, "registry %s removed\n", args[0])

@@ -68,7 +68,7 @@ update --help"). Machines get the new value at their next start.`,
 		if err != nil {
 			return err
 		}
-		res, err := client.Call(ctx, c.Secrets.SetSecret, &argonv1.SetSecretRequest{Name: args[0], Value: value})
+		res, err := c.Secrets.SetSecret(ctx, &argonv1.SetSecretRequest{Name: args[0], Value: value})
 		if err != nil {
 			return err
 		}
@@ -131,7 +131,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.SecretNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "secret %s removed", func(name string) error {
-				_, err := client.Call(ctx, c.Secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: name})
+				_, err := c.Secrets.RemoveSecret(ctx, &argonv1.RemoveSecretRequest{Name: name})
 				return err
 			})
 		}),

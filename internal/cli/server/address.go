@@ -64,7 +64,7 @@ Apps can select servers by label ("argon app run --on-label").`,
 			return setRoles(ctx, sess, c, *f, &argonv1.SetServerRolesRequest{Name: args[0], Roles: roles})
 		}
 		req.Name = args[0]
-		res, err := client.Call(ctx, c.Servers.SetServer, req)
+		res, err := c.Servers.SetServer(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -88,7 +88,7 @@ func AddRoles(cmd *cobra.Command, roles *[]argonv1.Role) {
 }
 
 func setRoles(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, req *argonv1.SetServerRolesRequest) error {
-	res, err := client.Call(ctx, c.Servers.SetServerRoles, req)
+	res, err := c.Servers.SetServerRoles(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ addresses of all others.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Servers.DiscoverServers, &argonv1.DiscoverServersRequest{Addresses: args})
+		res, err := c.Servers.DiscoverServers(ctx, &argonv1.DiscoverServersRequest{Addresses: args})
 		if err != nil {
 			return err
 		}

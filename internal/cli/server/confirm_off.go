@@ -38,7 +38,7 @@ member of the cluster and can be powered on again.`,
 	sure.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		name := args[0]
-		res, err := client.Call(ctx, c.Servers.ConfirmServerOff, &argonv1.ConfirmServerOffRequest{Name: name, DryRun: true})
+		res, err := c.Servers.ConfirmServerOff(ctx, &argonv1.ConfirmServerOffRequest{Name: name, DryRun: true})
 		if err != nil {
 			return err
 		}
@@ -48,7 +48,7 @@ member of the cluster and can be powered on again.`,
 				return fmt.Errorf("release the workloads of server %s: %w", name, err)
 			}
 		}
-		if res, err = client.Call(ctx, c.Servers.ConfirmServerOff, &argonv1.ConfirmServerOffRequest{Name: name}); err != nil {
+		if res, err = c.Servers.ConfirmServerOff(ctx, &argonv1.ConfirmServerOffRequest{Name: name}); err != nil {
 			return err
 		}
 		switch {

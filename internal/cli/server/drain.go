@@ -54,7 +54,7 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 	sure.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
-		before, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: req.GetName()})
+		before, err := c.Servers.GetServer(ctx, &argonv1.GetServerRequest{Name: req.GetName()})
 		if err != nil {
 			return err
 		}
@@ -63,7 +63,7 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 				return fmt.Errorf("drain server %s: %w", req.GetName(), err)
 			}
 		}
-		res, err := client.Call(ctx, c.Servers.DrainServer, req)
+		res, err := c.Servers.DrainServer(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -111,7 +111,7 @@ func waitDrained(ctx context.Context, sess *session.Session, c *client.Client, v
 			return nil, fmt.Errorf("server %s is not drained after %v: %s", name, wait.Timeout, strings.Join(left, "; "))
 		case <-time.After(watch.PollInterval):
 		}
-		res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: name})
+		res, err := c.Servers.GetServer(ctx, &argonv1.GetServerRequest{Name: name})
 		if err != nil && !watch.IsTransient(err) {
 			return nil, err
 		}
@@ -132,7 +132,7 @@ func activateCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Servers.ActivateServer, &argonv1.ActivateServerRequest{Name: args[0]})
+		res, err := c.Servers.ActivateServer(ctx, &argonv1.ActivateServerRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}

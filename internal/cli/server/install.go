@@ -156,7 +156,7 @@ func waitForServer(ctx context.Context, sess *session.Session, c *client.Client)
 	ctx, cancel := context.WithTimeout(ctx, startupTimeout)
 	defer cancel()
 	for {
-		s, err := client.Call(ctx, c.Cluster.Status, &argonv1.StatusRequest{})
+		s, err := c.Cluster.Status(ctx, &argonv1.StatusRequest{})
 		if err == nil {
 			return s, nil
 		}

@@ -55,7 +55,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: args[0]})
+		res, err := c.Servers.GetServer(ctx, &argonv1.GetServerRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -97,7 +97,7 @@ until its lease has expired.`,
 					return err
 				}
 			}
-			_, err := client.Call(ctx, c.Servers.RemoveServer, &argonv1.RemoveServerRequest{Name: name, Force: force})
+			_, err := c.Servers.RemoveServer(ctx, &argonv1.RemoveServerRequest{Name: name, Force: force})
 			return err
 		})
 	})
@@ -106,7 +106,7 @@ until its lease has expired.`,
 
 // confirmRemoval asks for confirmation if removing a server by force would have side effects.
 func confirmRemoval(ctx context.Context, sess *session.Session, c *client.Client, sure confirm.Flag, name string) error {
-	res, err := client.Call(ctx, c.Servers.GetServer, &argonv1.GetServerRequest{Name: name})
+	res, err := c.Servers.GetServer(ctx, &argonv1.GetServerRequest{Name: name})
 	if err != nil {
 		return err
 	}

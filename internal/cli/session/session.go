@@ -62,7 +62,7 @@ func (s *Session) Dial() (c *client.Client, err error) {
 		return s.dial(s.Project, command.HintInterceptor{})
 	}
 	return s.dial("", command.HintInterceptor{}, acrossProjects(func(ctx context.Context) (*argonv1.WhoAmIResponse, error) {
-		return client.Call(ctx, c.Auth.WhoAmI, &argonv1.WhoAmIRequest{})
+		return c.Auth.WhoAmI(ctx, &argonv1.WhoAmIRequest{})
 	}))
 }
 
@@ -120,8 +120,8 @@ func cancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
 // CallWithProgress makes one call and shows a progress message on a terminal while it waits.
 func CallWithProgress[Req, Res any](
 	ctx context.Context, s *Session, what string,
-	method func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req,
+	method func(context.Context, *Req) (*Res, error), req *Req,
 ) (*Res, error) {
 	defer s.StartProgress(what).Stop()
-	return client.Call(ctx, method, req)
+	return method(ctx, req)
 }

@@ -90,7 +90,7 @@ func (a *accessChange) applyToCIDR(ctx context.Context, c *client.Client, name, 
 }
 
 func (a *accessChange) applyToMachine(ctx context.Context, c *client.Client, name, machine string) error {
-	res, err := client.Call(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: machine})
+	res, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: machine})
 	if err != nil {
 		return err
 	}
@@ -109,8 +109,9 @@ func (a *accessChange) applyToMachine(ctx context.Context, c *client.Client, nam
 			use.ReadOnly = a.readOnly
 		}
 	}
-	_, err = client.Call(ctx, c.Machines.SetMachine, &argonv1.SetMachineRequest{
+	_, err = c.Machines.SetMachine(ctx, &argonv1.SetMachineRequest{
 		Name: machine, Spec: &argonv1.MachineSpec{Shares: mounts}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"shares"}}, Revision: m.GetMeta().GetRevision(),
 	})
+
 	return err
 }

@@ -47,7 +47,7 @@ server is drained. The server's workloads do not gain access.`,
 				return err
 			}
 		}
-		res, err := client.Call(ctx, c.Shares.MountShare, req)
+		res, err := c.Shares.MountShare(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -81,7 +81,7 @@ func localMount(ctx context.Context, sess *session.Session, c *client.Client, na
 	if sess.Server != "" {
 		return "", false, errors.New("this command is not using a local server: name a server with --on")
 	}
-	status, err := client.Call(ctx, c.Cluster.Status, &argonv1.StatusRequest{})
+	status, err := c.Cluster.Status(ctx, &argonv1.StatusRequest{})
 	if err != nil {
 		return "", false, err
 	}

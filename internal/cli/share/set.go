@@ -70,7 +70,7 @@ func update(ctx context.Context, c *client.Client, req *argonv1.SetShareRequest,
 		if err := edit(req.GetSpec().GetExport()); err != nil {
 			return err
 		}
-		_, err = client.Call(ctx, c.Shares.SetShare, req)
+		_, err = c.Shares.SetShare(ctx, req)
 		if attempt == maxAttempts || client.DetailOf(err).GetReason() != argonv1.ErrorReason_ERROR_REASON_CONFLICT {
 			return err
 		}

@@ -221,7 +221,7 @@ func serveCommand(sess *session.Session) *cobra.Command {
 }
 
 func get(ctx context.Context, c *client.Client, name string) (*argonv1.ShareView, error) {
-	res, err := client.Call(ctx, c.Shares.GetShare, &argonv1.GetShareRequest{Name: name})
+	res, err := c.Shares.GetShare(ctx, &argonv1.GetShareRequest{Name: name})
 	return res.GetShare(), err
 }
 

@@ -225,7 +225,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		p := m.paths(args)[0]
-		res, err := client.Call(ctx, c.Snapshots.GetSnapshot, &argonv1.GetSnapshotRequest{Volume: p.volume, Name: p.name})
+		res, err := c.Snapshots.GetSnapshot(ctx, &argonv1.GetSnapshotRequest{Volume: p.volume, Name: p.name})
 		if err != nil {
 			return err
 		}
@@ -283,9 +283,10 @@ confirmation or --yes.`,
 			err := watch.RemoveBase(ctx, sess, c, m.title(p), noWait, func() ([]string, error) {
 				var res *argonv1.RemoveSnapshotResponse
 				err := confirm.Remove(ctx, sess, yes, "snapshot", p.name, func(accepted []string) (err error) {
-					res, err = client.Call(ctx, c.Snapshots.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{
+					res, err = c.Snapshots.RemoveSnapshot(ctx, &argonv1.RemoveSnapshotRequest{
 						Volume: p.volume, Machine: m.name, Name: p.name, Flatten: flatten, AcceptedLosses: accepted,
 					})
+
 					return err
 				})
 				return res.GetWaitsFor(), err
@@ -301,7 +302,7 @@ confirmation or --yes.`,
 
 func snapshotGone(ctx context.Context, c *client.Client, machine string, p snapshotPath) (bool, error) {
 	if machine == "" {
-		_, err := client.Call(ctx, c.Snapshots.GetSnapshot, &argonv1.GetSnapshotRequest{Volume: p.volume, Name: p.name})
+		_, err := c.Snapshots.GetSnapshot(ctx, &argonv1.GetSnapshotRequest{Volume: p.volume, Name: p.name})
 		return watch.IsNotFound(err)
 	}
 	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, &argonv1.ListSnapshotsRequest{Machine: machine}, (*argonv1.ListSnapshotsResponse).GetSnapshots))
@@ -327,7 +328,7 @@ must not be in use by a running machine or a connected client.`,
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return immediately; I/O to the volume blocks until the rollback finishes")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		p := m.paths(args)[0]
-		res, err := client.Call(ctx, c.Snapshots.RollBack, &argonv1.RollBackRequest{Volume: p.volume, Machine: m.name, Name: p.name})
+		res, err := c.Snapshots.RollBack(ctx, &argonv1.RollBackRequest{Volume: p.volume, Machine: m.name, Name: p.name})
 		if err != nil {
 			return err
 		}

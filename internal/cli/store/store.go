@@ -237,7 +237,7 @@ unchanged.`,
 }
 
 func get(ctx context.Context, c *client.Client, name string) (*argonv1.StoreView, error) {
-	res, err := client.Call(ctx, c.Stores.GetStore, &argonv1.GetStoreRequest{Name: name})
+	res, err := c.Stores.GetStore(ctx, &argonv1.GetStoreRequest{Name: name})
 	return res.GetStore(), err
 }
 

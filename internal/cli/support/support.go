@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 
-	"connectrpc.com/connect"
 	"github.com/google/renameio/v2"
 	"github.com/spf13/cobra"
 
@@ -71,7 +70,7 @@ read from its directory.`,
 func download(ctx context.Context, sess *session.Session, c *client.Client, dir string, w io.Writer) (missing []string, err error) {
 	line := sess.StartProgress("requesting cluster state")
 	defer line.Stop()
-	stream, err := c.Cluster.GetSupportBundle(ctx, connect.NewRequest(&argonv1.GetSupportBundleRequest{Directory: dir}))
+	stream, err := c.Cluster.GetSupportBundle(ctx, &argonv1.GetSupportBundleRequest{Directory: dir})
 	if err != nil {
 		return writeOffline(ctx, sess, err, dir, w)
 	}

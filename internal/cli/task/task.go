@@ -59,7 +59,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Tasks.GetTask, &argonv1.GetTaskRequest{Name: args[0]})
+		res, err := c.Tasks.GetTask(ctx, &argonv1.GetTaskRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -80,7 +80,7 @@ You need the role that starting the task requires.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Tasks.CancelTask, &argonv1.CancelTaskRequest{Name: args[0]})
+		res, err := c.Tasks.CancelTask(ctx, &argonv1.CancelTaskRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}

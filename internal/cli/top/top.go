@@ -44,7 +44,7 @@ out of those installed or configured.`,
 	follow := cmd.Flags().BoolP("follow", "f", false, "refresh the list until interrupted")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		for {
-			res, err := client.Call(ctx, c.Metrics.ListUsage, req)
+			res, err := c.Metrics.ListUsage(ctx, req)
 			if err != nil {
 				return err
 			}

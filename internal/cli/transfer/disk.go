@@ -54,7 +54,7 @@ func OpenMachine(ctx context.Context, sess *session.Session, c *client.Client, p
 // definition.
 func remoteConverter(ctx context.Context, c *client.Client) vmimport.Converter {
 	return func(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
-		res, err := client.Call(ctx, c.Machines.ConvertMachineDefinition, req)
+		res, err := c.Machines.ConvertMachineDefinition(ctx, req)
 		if client.DetailOf(err).GetReason() == argonv1.ErrorReason_ERROR_REASON_INVALID {
 			// Convert the API error to a plain error. The caller wraps the error with the file
 			// name. For an API error, the CLI would print only the server's message and omit that

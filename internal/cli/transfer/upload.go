@@ -23,7 +23,7 @@ import (
 const ImportChunk = 256 << 10
 
 // ImportStream is the stream of an import.
-type ImportStream[Req, Res any] = *connect.BidiStreamForClient[Req, Res]
+type ImportStream[Req, Res any] = *connect.BidiStreamForClientSimple[Req, Res]
 
 // Upload opens a stream, calls the "send" function to write to it, and returns the first response
 // for which isResult is true. If both "send" and the server fail, Upload returns the error from
@@ -32,12 +32,15 @@ type ImportStream[Req, Res any] = *connect.BidiStreamForClient[Req, Res]
 // If the import fails, "send" may still be blocked reading its input, such as standard input.
 // Upload does not wait for it, because that read cannot be interrupted until the process exits.
 func Upload[Req, Res any](
-	ctx context.Context, what string, open func(context.Context) ImportStream[Req, Res],
+	ctx context.Context, what string, open func(context.Context) (ImportStream[Req, Res], error),
 	send func(ImportStream[Req, Res]) error, isResult func(*Res) bool,
 ) (*Res, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream := open(ctx)
+	stream, err := open(ctx)
+	if err != nil {
+		return nil, err
+	}
 	sent := make(chan error, 1)
 	go func() {
 		err := send(stream)

@@ -34,7 +34,7 @@ func groupCreateCommand(sess *session.Session) *cobra.Command {
 	cmd.Flags().StringVar(&spec.Description, "description", "", "describe the group with `TEXT`")
 	cmd.Flags().StringArrayVar(&spec.OidcGroups, "oidc-group", nil, oidcGroupUsage+" (repeatable)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Access.CreateGroup, &argonv1.CreateGroupRequest{Name: args[0], Spec: spec})
+		res, err := c.Access.CreateGroup(ctx, &argonv1.CreateGroupRequest{Name: args[0], Spec: spec})
 		if err != nil {
 			return err
 		}
@@ -53,7 +53,7 @@ func groupSetCommand(sess *session.Session) *cobra.Command {
 	mapped.Add(cmd, "oidc-group", oidcGroupUsage)
 	mapped.AddRemoval(cmd, "remove-oidc-group", "stop including the members of the identity provider's `GROUP`")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		old, err := client.Call(ctx, c.Access.GetGroup, &argonv1.GetGroupRequest{Name: args[0]})
+		old, err := c.Access.GetGroup(ctx, &argonv1.GetGroupRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func groupSetCommand(sess *session.Session) *cobra.Command {
 		if spec.OidcGroups, err = mapped.Apply(g.GetSpec().GetOidcGroups()); err != nil {
 			return err
 		}
-		res, err := client.Call(ctx, c.Access.SetGroup, &argonv1.SetGroupRequest{
+		res, err := c.Access.SetGroup(ctx, &argonv1.SetGroupRequest{
 			Name: args[0], Spec: spec, Revision: g.GetMeta().GetRevision(), UpdateMask: mask(cmd, "oidc_groups", "description"),
 		})
 		if err != nil {
@@ -93,7 +93,7 @@ func groupShowCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Access.GetGroup, &argonv1.GetGroupRequest{Name: args[0]})
+		res, err := c.Access.GetGroup(ctx, &argonv1.GetGroupRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -108,7 +108,7 @@ func groupRemoveCommand(sess *session.Session) *cobra.Command {
 		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.GroupNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "group %s removed", func(name string) error {
-				_, err := client.Call(ctx, c.Access.RemoveGroup, &argonv1.RemoveGroupRequest{Name: name})
+				_, err := c.Access.RemoveGroup(ctx, &argonv1.RemoveGroupRequest{Name: name})
 				return err
 			})
 		}),

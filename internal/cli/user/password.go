@@ -18,7 +18,7 @@ import (
 // account returns the user that a command changes. It asks for the current password if that user is
 // the caller.
 func account(ctx context.Context, c *client.Client, passwords *login.Passwords, args []string) (name, current string, err error) {
-	me, err := client.Call(ctx, c.Auth.WhoAmI, &argonv1.WhoAmIRequest{})
+	me, err := c.Auth.WhoAmI(ctx, &argonv1.WhoAmIRequest{})
 	if err != nil {
 		return "", "", err
 	}
@@ -51,7 +51,7 @@ other sessions, but leaves API tokens valid. To change your own password with
 		if err != nil {
 			return err
 		}
-		if _, err := client.Call(ctx, c.Auth.SetPassword, &argonv1.SetPasswordRequest{User: name, Password: password, CurrentPassword: current}); err != nil {
+		if _, err := c.Auth.SetPassword(ctx, &argonv1.SetPasswordRequest{User: name, Password: password, CurrentPassword: current}); err != nil {
 			return err
 		}
 		fmt.Fprintf(sess.Out, "password of %s changed\n", name)
@@ -77,7 +77,7 @@ for a user who has lost the authenticator.`,
 		}
 		req, state := &argonv1.SetTotpRequest{User: name, CurrentPassword: current}, "disabled"
 		if !*disable {
-			key, err := client.Call(ctx, c.Auth.BeginTotp, &argonv1.BeginTotpRequest{User: name})
+			key, err := c.Auth.BeginTotp(ctx, &argonv1.BeginTotpRequest{User: name})
 			if err != nil {
 				return err
 			}
@@ -87,7 +87,7 @@ for a user who has lost the authenticator.`,
 			}
 			req.Secret, state = key.GetSecret(), "enabled"
 		}
-		if _, err := client.Call(ctx, c.Auth.SetTotp, req); err != nil {
+		if _, err := c.Auth.SetTotp(ctx, req); err != nil {
 			return err
 		}
 		fmt.Fprintf(sess.Out, "TOTP %s for %s\n", state, name)

@@ -23,11 +23,11 @@ import (
 // NewRoleCommand returns the "argon role" command.
 func NewRoleCommand(sess *session.Session) *cobra.Command {
 	grant := bindingCommand(sess, "grant", "Grant a role to a user or a group", "%s is now %s\n", func(ctx context.Context, c *client.Client, v *argonv1.RoleView) error {
-		_, err := client.Call(ctx, c.Access.GrantRole, &argonv1.GrantRoleRequest{User: v.GetUser(), Group: v.GetGroup(), Binding: v.GetBinding()})
+		_, err := c.Access.GrantRole(ctx, &argonv1.GrantRoleRequest{User: v.GetUser(), Group: v.GetGroup(), Binding: v.GetBinding()})
 		return err
 	})
 	revoke := bindingCommand(sess, "revoke", "Revoke a role from a user or a group", "%s is no longer bound as %s\n", func(ctx context.Context, c *client.Client, v *argonv1.RoleView) error {
-		_, err := client.Call(ctx, c.Access.RevokeRole, &argonv1.RevokeRoleRequest{User: v.GetUser(), Group: v.GetGroup(), Binding: v.GetBinding()})
+		_, err := c.Access.RevokeRole(ctx, &argonv1.RevokeRoleRequest{User: v.GetUser(), Group: v.GetGroup(), Binding: v.GetBinding()})
 		return err
 	})
 	cmd := command.Group("role", "Grant and revoke roles", grant.Example+"\n  argon role ls", grant, revoke, roleListCommand(sess))

@@ -48,7 +48,7 @@ grant a role, directly or to one of the user's groups.`,
 				return err
 			}
 		}
-		res, err := client.Call(ctx, c.Access.CreateUser, req)
+		res, err := c.Access.CreateUser(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -70,7 +70,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 	groups.AddRemoval(cmd, "remove-group", "remove the user from `GROUP`")
 	completion.Flag(sess, cmd, "group", completion.GroupNames)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		old, err := client.Call(ctx, c.Access.GetUser, &argonv1.GetUserRequest{Name: args[0]})
+		old, err := c.Access.GetUser(ctx, &argonv1.GetUserRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -78,7 +78,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 		if spec.Groups, err = groups.Apply(u.GetSpec().GetGroups()); err != nil {
 			return err
 		}
-		res, err := client.Call(ctx, c.Access.SetUser, &argonv1.SetUserRequest{
+		res, err := c.Access.SetUser(ctx, &argonv1.SetUserRequest{
 			Name: args[0], Spec: spec, Revision: u.GetMeta().GetRevision(), UpdateMask: mask(cmd, "groups", "display-name", "disabled"),
 		})
 		if err != nil {
@@ -121,7 +121,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Access.GetUser, &argonv1.GetUserRequest{Name: args[0]})
+		res, err := c.Access.GetUser(ctx, &argonv1.GetUserRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -136,7 +136,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.UserNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return sess.ForEach(args, "user %s removed", func(name string) error {
-				_, err := client.Call(ctx, c.Access.RemoveUser, &argonv1.RemoveUserRequest{Name: name})
+				_, err := c.Access.RemoveUser(ctx, &argonv1.RemoveUserRequest{Name: name})
 				return err
 			})
 		}),

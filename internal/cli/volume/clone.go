@@ -59,7 +59,7 @@ affected. A volume that an app or a share mounts cannot be renamed.`,
 		if args[1] == "" {
 			return command.Usagef(cmd, "NEWNAME is empty")
 		}
-		res, err := client.Call(ctx, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: args[0], NewName: args[1]})
+		res, err := c.Volumes.SetVolume(ctx, &argonv1.SetVolumeRequest{Name: args[0], NewName: args[1]})
 		if err != nil {
 			return err
 		}

@@ -71,7 +71,7 @@ image or snapshot can be removed.`,
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for the copy to finish")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Volumes.FlattenVolume, &argonv1.FlattenVolumeRequest{Name: args[0]})
+		res, err := c.Volumes.FlattenVolume(ctx, &argonv1.FlattenVolumeRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -103,7 +103,7 @@ week; see argon cluster set.`,
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait for the scrub to finish, and fail if it finds corruption that cannot be repaired")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Volumes.ScrubVolume, &argonv1.ScrubVolumeRequest{Name: args[0]})
+		res, err := c.Volumes.ScrubVolume(ctx, &argonv1.ScrubVolumeRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}

@@ -45,12 +45,12 @@ To cancel a move, move the volume to the store that it is still in.`,
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
-		now, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: args[0]})
+		now, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
 		proto.Merge(req.Storage, now.GetVolume().GetVolume().GetStorage()) // SetVolume replaces the constraints.
-		res, err := client.Call(ctx, c.Volumes.SetVolume, req)
+		res, err := c.Volumes.SetVolume(ctx, req)
 		if err != nil {
 			return err
 		}

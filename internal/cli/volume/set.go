@@ -51,7 +51,7 @@ from the volume.`,
 	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", "replicas", "label", "allow-damage", cliflag.ProtectionFlag)
 	cmd.PreRunE = cliflag.CheckChangedReplicas(&replicas)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		now, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: args[0]})
+		now, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}
@@ -75,7 +75,7 @@ from the volume.`,
 		if req.Labels, req.RemoveLabels, err = labels.Read(cmd); err != nil {
 			return err
 		}
-		res, err := client.Call(ctx, c.Volumes.SetVolume, req)
+		res, err := c.Volumes.SetVolume(ctx, req)
 		if err != nil {
 			return err
 		}

@@ -35,7 +35,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: args[0]})
+		res, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -205,7 +204,7 @@ func (e *exportFile) finish(complete bool) error {
 }
 
 func exportVolume(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.ExportVolumeRequest, out *exportFile) error {
-	stream, err := c.Volumes.ExportVolume(ctx, connect.NewRequest(req))
+	stream, err := c.Volumes.ExportVolume(ctx, req)
 	if err != nil {
 		return err
 	}

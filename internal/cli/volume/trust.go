@@ -33,7 +33,7 @@ the data, use the volume with "argon machine run" instead.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Call(ctx, c.Volumes.TrustVolume, &argonv1.TrustVolumeRequest{Name: args[0]})
+		res, err := c.Volumes.TrustVolume(ctx, &argonv1.TrustVolumeRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}

@@ -25,7 +25,7 @@ func FloatingIPRelease(ctx context.Context, sess *session.Session, c *client.Cli
 	defer p.Stop()
 	deadline := time.Now().Add(releaseTimeout)
 	err = poll(ctx, func() (bool, error) {
-		res, err := client.Call(ctx, c.FloatingIPs.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: name})
+		res, err := c.FloatingIPs.GetFloatingIP(ctx, &argonv1.GetFloatingIPRequest{Name: name})
 		if v = res.GetFloatingIp(); err != nil {
 			return IsNotFound(err)
 		}

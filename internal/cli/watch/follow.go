@@ -13,7 +13,7 @@ import (
 // that function for each response. It also calls it periodically with the most recent response. If
 // the server becomes unreachable, Until reconnects to the next server.
 func Until[Req, Res any](
-	ctx context.Context, watch func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req,
+	ctx context.Context, watch func(context.Context, *Req) (*connect.ServerStreamForClient[Res], error), req *Req,
 	check func(*Res) (done bool, err error),
 ) error {
 	return reconnecting(ctx, watchOutage, func() (received bool, err error) {
@@ -30,14 +30,14 @@ func Until[Req, Res any](
 const watchOutage = 15 * time.Second
 
 func watchOnce[Req, Res any](
-	ctx context.Context, watch func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error), req *Req,
+	ctx context.Context, watch func(context.Context, *Req) (*connect.ServerStreamForClient[Res], error), req *Req,
 	check func(*Res) (done bool, err error),
 ) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var receiving sync.WaitGroup
 	defer receiving.Wait()
 	defer cancel()
-	stream, err := watch(ctx, connect.NewRequest(req))
+	stream, err := watch(ctx, req)
 	if err != nil {
 		return streamError(ctx, err)
 	}

@@ -77,7 +77,7 @@ func pollGone(ctx context.Context, sess *session.Session, c *client.Client, what
 			return ok, err
 		}
 		for _, name := range waitsFor {
-			res, err := client.Call(ctx, c.Volumes.GetVolume, &argonv1.GetVolumeRequest{Name: name})
+			res, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: name})
 			if err == nil && len(res.GetVolume().GetActivity()) > 0 {
 				p.Set(what + ": volume " + name + ": " + strings.Join(res.GetVolume().GetActivity(), "; "))
 				break

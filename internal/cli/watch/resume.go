@@ -60,7 +60,7 @@ func reconnecting(ctx context.Context, outage time.Duration, attempt func() (con
 // Resumable is a follow-mode stream that reconnects after a failure and continues from the last
 // response received.
 type Resumable[Req, Res any] struct {
-	Open func(context.Context, *connect.Request[Req]) (*connect.ServerStreamForClient[Res], error)
+	Open func(context.Context, *Req) (*connect.ServerStreamForClient[Res], error)
 	Req  *Req
 	// Show prints a response.
 	Show func(*Res) error
@@ -75,7 +75,7 @@ type Resumable[Req, Res any] struct {
 // Run prints the stream until it ends or the operator interrupts; an interrupt returns nil.
 func (s Resumable[Req, Res]) Run(ctx context.Context) error {
 	err := reconnecting(ctx, followOutage, func() (connected bool, err error) {
-		stream, err := s.Open(ctx, connect.NewRequest(s.Req))
+		stream, err := s.Open(ctx, s.Req)
 		if err != nil {
 			return false, streamError(ctx, err)
 		}

@@ -79,11 +79,11 @@ func Request(ctx context.Context, address string, tok Token, req *argonv1.AdmitR
 	defer transport.CloseIdleConnections()
 	address = identity.WithPort(address, identity.DefaultAPIPort)
 	client := argonv1connect.NewClusterServiceClient(&http.Client{Transport: transport}, "https://"+address)
-	res, err := client.Admit(ctx, connect.NewRequest(req))
+	res, err := client.Admit(ctx, req)
 	if err != nil {
 		return nil, admissionError(address, err)
 	}
-	return res.Msg, nil
+	return res, nil
 }
 
 // verify accepts a connection only if the peer is a server whose CA has the token's fingerprint.

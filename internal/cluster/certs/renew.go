@@ -233,14 +233,14 @@ func (r *Renewer) requestRenewalFrom(ctx context.Context, s identity.Endpoint, w
 	voter, done := s.Client(config)
 	defer done()
 	res, err := voter.RenewCertificate(ctx,
-		connect.NewRequest(&argonv1.RenewCertificateRequest{CertificatePem: string(pki.EncodeCertificate(was.Certificate.Leaf)), CertificateRequest: request}))
+		&argonv1.RenewCertificateRequest{CertificatePem: string(pki.EncodeCertificate(was.Certificate.Leaf)), CertificateRequest: request})
 	if connect.CodeOf(err) == connect.CodePermissionDenied {
 		return nil, fmt.Errorf("%w: %w", identity.ErrRemoved, err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return pki.ParseCertificate([]byte(res.Msg.GetCertificatePem()))
+	return pki.ParseCertificate([]byte(res.GetCertificatePem()))
 }
 
 // ErrClock is returned when the server's certificate is not valid according to this host's clock.

@@ -128,17 +128,17 @@ func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (
 	// server's loopback interface.
 	direct := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	c := argonv1connect.NewServerServiceClient(direct, "https://"+hostPort, connect.WithReadMaxBytes(maxIntroduction))
-	res, err := c.Introduce(ctx, connect.NewRequest(&argonv1.IntroduceRequest{Self: id.Self().Proto()}))
+	res, err := c.Introduce(ctx, &argonv1.IntroduceRequest{Self: id.Self().Proto()})
 	if err != nil {
 		return nil, introductionError(hostPort, err)
 	}
-	there := identity.EndpointFromProto(res.Msg.GetSelf())
+	there := identity.EndpointFromProto(res.GetSelf())
 	// Use the address at which the server responded, regardless of the address that it reports.
 	if there.Address, _, err = net.SplitHostPort(hostPort); err != nil || there.ServerID != who.ID {
 		return nil, fmt.Errorf("server at %s has the certificate of %s but claims to be %s", hostPort, who.ID, there.ServerID)
 	}
 	there.Confined = who.Confined
-	return res.Msg, i.Learn(there, serverID == "")
+	return res, i.Learn(there, serverID == "")
 }
 
 func introductionError(hostPort string, err error) error {

@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -120,9 +118,5 @@ func (r *Recorder) fetchPage(ctx context.Context, serverID string, req *argonv1.
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := collector.FetchSamples(ctx, connect.NewRequest(req))
-	if err != nil {
-		return nil, err
-	}
-	return res.Msg, nil
+	return collector.FetchSamples(ctx, req)
 }

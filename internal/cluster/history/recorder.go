@@ -8,8 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -140,6 +138,6 @@ func (r *Recorder) pushTo(ctx context.Context, serverID string, batch []*argonv1
 	if err != nil {
 		return err
 	}
-	_, err = collector.PushSamples(ctx, connect.NewRequest(&argonv1.PushSamplesRequest{Series: batch}))
+	_, err = collector.PushSamples(ctx, &argonv1.PushSamplesRequest{Series: batch})
 	return err
 }

@@ -11,8 +11,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"connectrpc.com/connect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -76,12 +74,12 @@ type directClient struct {
 	r *Recorder
 }
 
-func (d directClient) PushSamples(ctx context.Context, req *connect.Request[argonv1.PushSamplesRequest]) (*connect.Response[argonv1.PushSamplesResponse], error) {
-	return nil, d.r.pushTo(ctx, d.r.ServerID, req.Msg.GetSeries())
+func (d directClient) PushSamples(ctx context.Context, req *argonv1.PushSamplesRequest) (*argonv1.PushSamplesResponse, error) {
+	return nil, d.r.pushTo(ctx, d.r.ServerID, req.GetSeries())
 }
 
-func (d directClient) FetchSamples(_ context.Context, req *connect.Request[argonv1.FetchSamplesRequest]) (*connect.Response[argonv1.FetchSamplesResponse], error) {
-	return connect.NewResponse(d.r.Store.Fetch(time.Now(), req.Msg)), nil
+func (d directClient) FetchSamples(_ context.Context, req *argonv1.FetchSamplesRequest) (*argonv1.FetchSamplesResponse, error) {
+	return d.r.Store.Fetch(time.Now(), req), nil
 }
 
 // want queries a series from a server that is not a collector.

@@ -123,7 +123,7 @@ func (p *Clients) API(serverID string) (*url.URL, http.RoundTripper, error) {
 }
 
 // Follow opens a stream of catalog changes from the given server. See catalog.Source.
-func (p *Clients) Follow(ctx context.Context, at *argonv1.Server) catalog.Stream {
+func (p *Clients) Follow(ctx context.Context, at *argonv1.Server) (catalog.Stream, error) {
 	c := p.apiOf(at)
 	return argonv1connect.NewCatalogServiceClient(c.http, c.url).FollowCatalog(ctx)
 }

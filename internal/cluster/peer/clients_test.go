@@ -18,8 +18,8 @@ import (
 func TestPeersLimitResponses(t *testing.T) {
 	p := peersOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// Respond with 9 MiB of zeros, which compress to a few kilobytes on the wire.
-		connect.NewUnaryHandler(r.URL.Path, func(context.Context, *connect.Request[argonv1.FetchImageRequest]) (*connect.Response[argonv1.FetchImageResponse], error) {
-			return connect.NewResponse(&argonv1.FetchImageResponse{Data: make([]byte, 9<<20)}), nil
+		connect.NewUnaryHandlerSimple(r.URL.Path, func(context.Context, *argonv1.FetchImageRequest) (*argonv1.FetchImageResponse, error) {
+			return &argonv1.FetchImageResponse{Data: make([]byte, 9<<20)}, nil
 		}).ServeHTTP(w, r)
 	}))
 	// Ignore the errors. These client constructors fail only for an unknown server.
@@ -30,11 +30,11 @@ func TestPeersLimitResponses(t *testing.T) {
 	images, _ := p.Images("s")
 	ctx := t.Context()
 	for name, err := range map[string]error{
-		"machines": errorOf(machines.ListMachines(ctx, connect.NewRequest(&argonv1.ListMachinesRequest{}))),
-		"apps":     errorOf(apps.ListApps(ctx, connect.NewRequest(&argonv1.ListAppsRequest{}))),
-		"volumes":  errorOf(volumes.ListVolumes(ctx, connect.NewRequest(&argonv1.ListVolumesRequest{}))),
-		"servers":  errorOf(servers.ListServers(ctx, connect.NewRequest(&argonv1.ListServersRequest{}))),
-		"images":   errorOf(images.ListImages(ctx, connect.NewRequest(&argonv1.ListImagesRequest{}))),
+		"machines": errorOf(machines.ListMachines(ctx, &argonv1.ListMachinesRequest{})),
+		"apps":     errorOf(apps.ListApps(ctx, &argonv1.ListAppsRequest{})),
+		"volumes":  errorOf(volumes.ListVolumes(ctx, &argonv1.ListVolumesRequest{})),
+		"servers":  errorOf(servers.ListServers(ctx, &argonv1.ListServersRequest{})),
+		"images":   errorOf(images.ListImages(ctx, &argonv1.ListImagesRequest{})),
 	} {
 		if connect.CodeOf(err) != connect.CodeResourceExhausted {
 			t.Errorf("%s: got %v, want the response refused for its size", name, err)
@@ -51,7 +51,7 @@ func TestPeersFollowNoRedirects(t *testing.T) {
 	defer internal.Close()
 	p := peersOf(t, http.RedirectHandler(internal.URL, http.StatusSeeOther))
 	servers, _ := p.Servers("s")
-	if _, err := servers.ListServers(t.Context(), connect.NewRequest(&argonv1.ListServersRequest{})); err == nil {
+	if _, err := servers.ListServers(t.Context(), &argonv1.ListServersRequest{}); err == nil {
 		t.Error("the call succeeded")
 	}
 }

@@ -15,7 +15,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 
@@ -199,7 +198,7 @@ func (b *Backups) fetchBackup(ctx context.Context, path string) error {
 func (b *Backups) fetchBackupFrom(ctx context.Context, s identity.Endpoint, path string) (err error) {
 	voter, done := s.Client(b.ClientTLS(s.ServerID))
 	defer done()
-	stream, err := voter.BackupCluster(ctx, connect.NewRequest(&argonv1.BackupClusterRequest{}))
+	stream, err := voter.BackupCluster(ctx, &argonv1.BackupClusterRequest{})
 	if err != nil {
 		return err
 	}

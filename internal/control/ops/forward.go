@@ -64,10 +64,15 @@ func (p *Parts) RemoteServer(ctx context.Context, name string) (*argonv1.Server,
 }
 
 // ProxyStream forwards a bidirectional stream to another server.
-func ProxyStream[Req, Res any](ctx context.Context, stream Stream[Req, Res], first *Req, call func(context.Context) PeerStream[Req, Res]) error {
+func ProxyStream[Req, Res any](
+	ctx context.Context, stream Stream[Req, Res], first *Req, call func(context.Context) (PeerStream[Req, Res], error),
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	there := call(ctx)
+	there, err := call(ctx)
+	if err != nil {
+		return err
+	}
 	if err := there.Send(first); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}

@@ -19,8 +19,8 @@ type Peers interface {
 
 // MachinePeer runs machine operations on another server.
 type MachinePeer interface {
-	Console(ctx context.Context) PeerStream[argonv1.ConsoleRequest, argonv1.ConsoleResponse]
-	Display(ctx context.Context) PeerStream[argonv1.DisplayRequest, argonv1.DisplayResponse]
+	Console(ctx context.Context) (PeerStream[argonv1.ConsoleRequest, argonv1.ConsoleResponse], error)
+	Display(ctx context.Context) (PeerStream[argonv1.DisplayRequest, argonv1.DisplayResponse], error)
 	Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest) (PeerResponses[argonv1.ScreenshotResponse], error)
 	QuiesceMachine(ctx context.Context, req *argonv1.QuiesceMachineRequest) (PeerResponses[argonv1.QuiesceMachineResponse], error)
 	ResetMachine(ctx context.Context, req *argonv1.ResetMachineRequest) (*argonv1.ResetMachineResponse, error)
@@ -29,7 +29,7 @@ type MachinePeer interface {
 
 // AppPeer runs app operations on another server.
 type AppPeer interface {
-	ExecInApp(ctx context.Context) PeerStream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse]
+	ExecInApp(ctx context.Context) (PeerStream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse], error)
 	ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest) (PeerResponses[argonv1.ReadAppLogResponse], error)
 }
 
@@ -51,7 +51,7 @@ type ServerPeer interface {
 
 // ImagePeer runs image operations on another server.
 type ImagePeer interface {
-	ImportImage(ctx context.Context) PeerStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]
+	ImportImage(ctx context.Context) (PeerStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse], error)
 	FetchImage(ctx context.Context, req *argonv1.FetchImageRequest) (PeerResponses[argonv1.FetchImageResponse], error)
 	CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBootRequest) (*argonv1.CheckXenBootResponse, error)
 }

@@ -93,34 +93,34 @@ const (
 // AccessServiceClient is a client for the argon.v1.AccessService service.
 type AccessServiceClient interface {
 	// Creates a project with its own default network.
-	CreateProject(context.Context, *connect.Request[v1.CreateProjectRequest]) (*connect.Response[v1.CreateProjectResponse], error)
-	ListProjects(context.Context, *connect.Request[v1.ListProjectsRequest]) (*connect.Response[v1.ListProjectsResponse], error)
-	GetProject(context.Context, *connect.Request[v1.GetProjectRequest]) (*connect.Response[v1.GetProjectResponse], error)
-	SetProject(context.Context, *connect.Request[v1.SetProjectRequest]) (*connect.Response[v1.SetProjectResponse], error)
+	CreateProject(context.Context, *v1.CreateProjectRequest) (*v1.CreateProjectResponse, error)
+	ListProjects(context.Context, *v1.ListProjectsRequest) (*v1.ListProjectsResponse, error)
+	GetProject(context.Context, *v1.GetProjectRequest) (*v1.GetProjectResponse, error)
+	SetProject(context.Context, *v1.SetProjectRequest) (*v1.SetProjectResponse, error)
 	// Removes a project with its default network and its role bindings. The project must own nothing
 	// else.
-	RemoveProject(context.Context, *connect.Request[v1.RemoveProjectRequest]) (*connect.Response[v1.RemoveProjectResponse], error)
-	CreateUser(context.Context, *connect.Request[v1.CreateUserRequest]) (*connect.Response[v1.CreateUserResponse], error)
-	ListUsers(context.Context, *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error)
-	GetUser(context.Context, *connect.Request[v1.GetUserRequest]) (*connect.Response[v1.GetUserResponse], error)
-	SetUser(context.Context, *connect.Request[v1.SetUserRequest]) (*connect.Response[v1.SetUserResponse], error)
+	RemoveProject(context.Context, *v1.RemoveProjectRequest) (*v1.RemoveProjectResponse, error)
+	CreateUser(context.Context, *v1.CreateUserRequest) (*v1.CreateUserResponse, error)
+	ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error)
+	GetUser(context.Context, *v1.GetUserRequest) (*v1.GetUserResponse, error)
+	SetUser(context.Context, *v1.SetUserRequest) (*v1.SetUserResponse, error)
 	// Removes a user and revokes the user's sessions, API tokens and client certificates.
-	RemoveUser(context.Context, *connect.Request[v1.RemoveUserRequest]) (*connect.Response[v1.RemoveUserResponse], error)
-	CreateGroup(context.Context, *connect.Request[v1.CreateGroupRequest]) (*connect.Response[v1.CreateGroupResponse], error)
-	ListGroups(context.Context, *connect.Request[v1.ListGroupsRequest]) (*connect.Response[v1.ListGroupsResponse], error)
-	GetGroup(context.Context, *connect.Request[v1.GetGroupRequest]) (*connect.Response[v1.GetGroupResponse], error)
-	SetGroup(context.Context, *connect.Request[v1.SetGroupRequest]) (*connect.Response[v1.SetGroupResponse], error)
-	RemoveGroup(context.Context, *connect.Request[v1.RemoveGroupRequest]) (*connect.Response[v1.RemoveGroupResponse], error)
+	RemoveUser(context.Context, *v1.RemoveUserRequest) (*v1.RemoveUserResponse, error)
+	CreateGroup(context.Context, *v1.CreateGroupRequest) (*v1.CreateGroupResponse, error)
+	ListGroups(context.Context, *v1.ListGroupsRequest) (*v1.ListGroupsResponse, error)
+	GetGroup(context.Context, *v1.GetGroupRequest) (*v1.GetGroupResponse, error)
+	SetGroup(context.Context, *v1.SetGroupRequest) (*v1.SetGroupResponse, error)
+	RemoveGroup(context.Context, *v1.RemoveGroupRequest) (*v1.RemoveGroupResponse, error)
 	// Binds a role to a user or a group, and replaces the role that was bound in the same project.
 	// The caller must be an admin there.
-	GrantRole(context.Context, *connect.Request[v1.GrantRoleRequest]) (*connect.Response[v1.GrantRoleResponse], error)
-	RevokeRole(context.Context, *connect.Request[v1.RevokeRoleRequest]) (*connect.Response[v1.RevokeRoleResponse], error)
+	GrantRole(context.Context, *v1.GrantRoleRequest) (*v1.GrantRoleResponse, error)
+	RevokeRole(context.Context, *v1.RevokeRoleRequest) (*v1.RevokeRoleResponse, error)
 	// Lists the role bindings of the projects that the caller administers.
-	ListRoles(context.Context, *connect.Request[v1.ListRolesRequest]) (*connect.Response[v1.ListRolesResponse], error)
+	ListRoles(context.Context, *v1.ListRolesRequest) (*v1.ListRolesResponse, error)
 	// Configures OpenID Connect after checking that the provider is reachable. A request without a
 	// provider disables it.
-	SetIdentityProvider(context.Context, *connect.Request[v1.SetIdentityProviderRequest]) (*connect.Response[v1.SetIdentityProviderResponse], error)
-	GetIdentityProvider(context.Context, *connect.Request[v1.GetIdentityProviderRequest]) (*connect.Response[v1.GetIdentityProviderResponse], error)
+	SetIdentityProvider(context.Context, *v1.SetIdentityProviderRequest) (*v1.SetIdentityProviderResponse, error)
+	GetIdentityProvider(context.Context, *v1.GetIdentityProviderRequest) (*v1.GetIdentityProviderResponse, error)
 }
 
 // NewAccessServiceClient constructs a client for the argon.v1.AccessService service. By default, it
@@ -282,136 +282,216 @@ type accessServiceClient struct {
 }
 
 // CreateProject calls argon.v1.AccessService.CreateProject.
-func (c *accessServiceClient) CreateProject(ctx context.Context, req *connect.Request[v1.CreateProjectRequest]) (*connect.Response[v1.CreateProjectResponse], error) {
-	return c.createProject.CallUnary(ctx, req)
+func (c *accessServiceClient) CreateProject(ctx context.Context, req *v1.CreateProjectRequest) (*v1.CreateProjectResponse, error) {
+	response, err := c.createProject.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListProjects calls argon.v1.AccessService.ListProjects.
-func (c *accessServiceClient) ListProjects(ctx context.Context, req *connect.Request[v1.ListProjectsRequest]) (*connect.Response[v1.ListProjectsResponse], error) {
-	return c.listProjects.CallUnary(ctx, req)
+func (c *accessServiceClient) ListProjects(ctx context.Context, req *v1.ListProjectsRequest) (*v1.ListProjectsResponse, error) {
+	response, err := c.listProjects.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetProject calls argon.v1.AccessService.GetProject.
-func (c *accessServiceClient) GetProject(ctx context.Context, req *connect.Request[v1.GetProjectRequest]) (*connect.Response[v1.GetProjectResponse], error) {
-	return c.getProject.CallUnary(ctx, req)
+func (c *accessServiceClient) GetProject(ctx context.Context, req *v1.GetProjectRequest) (*v1.GetProjectResponse, error) {
+	response, err := c.getProject.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetProject calls argon.v1.AccessService.SetProject.
-func (c *accessServiceClient) SetProject(ctx context.Context, req *connect.Request[v1.SetProjectRequest]) (*connect.Response[v1.SetProjectResponse], error) {
-	return c.setProject.CallUnary(ctx, req)
+func (c *accessServiceClient) SetProject(ctx context.Context, req *v1.SetProjectRequest) (*v1.SetProjectResponse, error) {
+	response, err := c.setProject.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveProject calls argon.v1.AccessService.RemoveProject.
-func (c *accessServiceClient) RemoveProject(ctx context.Context, req *connect.Request[v1.RemoveProjectRequest]) (*connect.Response[v1.RemoveProjectResponse], error) {
-	return c.removeProject.CallUnary(ctx, req)
+func (c *accessServiceClient) RemoveProject(ctx context.Context, req *v1.RemoveProjectRequest) (*v1.RemoveProjectResponse, error) {
+	response, err := c.removeProject.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateUser calls argon.v1.AccessService.CreateUser.
-func (c *accessServiceClient) CreateUser(ctx context.Context, req *connect.Request[v1.CreateUserRequest]) (*connect.Response[v1.CreateUserResponse], error) {
-	return c.createUser.CallUnary(ctx, req)
+func (c *accessServiceClient) CreateUser(ctx context.Context, req *v1.CreateUserRequest) (*v1.CreateUserResponse, error) {
+	response, err := c.createUser.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListUsers calls argon.v1.AccessService.ListUsers.
-func (c *accessServiceClient) ListUsers(ctx context.Context, req *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error) {
-	return c.listUsers.CallUnary(ctx, req)
+func (c *accessServiceClient) ListUsers(ctx context.Context, req *v1.ListUsersRequest) (*v1.ListUsersResponse, error) {
+	response, err := c.listUsers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetUser calls argon.v1.AccessService.GetUser.
-func (c *accessServiceClient) GetUser(ctx context.Context, req *connect.Request[v1.GetUserRequest]) (*connect.Response[v1.GetUserResponse], error) {
-	return c.getUser.CallUnary(ctx, req)
+func (c *accessServiceClient) GetUser(ctx context.Context, req *v1.GetUserRequest) (*v1.GetUserResponse, error) {
+	response, err := c.getUser.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetUser calls argon.v1.AccessService.SetUser.
-func (c *accessServiceClient) SetUser(ctx context.Context, req *connect.Request[v1.SetUserRequest]) (*connect.Response[v1.SetUserResponse], error) {
-	return c.setUser.CallUnary(ctx, req)
+func (c *accessServiceClient) SetUser(ctx context.Context, req *v1.SetUserRequest) (*v1.SetUserResponse, error) {
+	response, err := c.setUser.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveUser calls argon.v1.AccessService.RemoveUser.
-func (c *accessServiceClient) RemoveUser(ctx context.Context, req *connect.Request[v1.RemoveUserRequest]) (*connect.Response[v1.RemoveUserResponse], error) {
-	return c.removeUser.CallUnary(ctx, req)
+func (c *accessServiceClient) RemoveUser(ctx context.Context, req *v1.RemoveUserRequest) (*v1.RemoveUserResponse, error) {
+	response, err := c.removeUser.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateGroup calls argon.v1.AccessService.CreateGroup.
-func (c *accessServiceClient) CreateGroup(ctx context.Context, req *connect.Request[v1.CreateGroupRequest]) (*connect.Response[v1.CreateGroupResponse], error) {
-	return c.createGroup.CallUnary(ctx, req)
+func (c *accessServiceClient) CreateGroup(ctx context.Context, req *v1.CreateGroupRequest) (*v1.CreateGroupResponse, error) {
+	response, err := c.createGroup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListGroups calls argon.v1.AccessService.ListGroups.
-func (c *accessServiceClient) ListGroups(ctx context.Context, req *connect.Request[v1.ListGroupsRequest]) (*connect.Response[v1.ListGroupsResponse], error) {
-	return c.listGroups.CallUnary(ctx, req)
+func (c *accessServiceClient) ListGroups(ctx context.Context, req *v1.ListGroupsRequest) (*v1.ListGroupsResponse, error) {
+	response, err := c.listGroups.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetGroup calls argon.v1.AccessService.GetGroup.
-func (c *accessServiceClient) GetGroup(ctx context.Context, req *connect.Request[v1.GetGroupRequest]) (*connect.Response[v1.GetGroupResponse], error) {
-	return c.getGroup.CallUnary(ctx, req)
+func (c *accessServiceClient) GetGroup(ctx context.Context, req *v1.GetGroupRequest) (*v1.GetGroupResponse, error) {
+	response, err := c.getGroup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetGroup calls argon.v1.AccessService.SetGroup.
-func (c *accessServiceClient) SetGroup(ctx context.Context, req *connect.Request[v1.SetGroupRequest]) (*connect.Response[v1.SetGroupResponse], error) {
-	return c.setGroup.CallUnary(ctx, req)
+func (c *accessServiceClient) SetGroup(ctx context.Context, req *v1.SetGroupRequest) (*v1.SetGroupResponse, error) {
+	response, err := c.setGroup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveGroup calls argon.v1.AccessService.RemoveGroup.
-func (c *accessServiceClient) RemoveGroup(ctx context.Context, req *connect.Request[v1.RemoveGroupRequest]) (*connect.Response[v1.RemoveGroupResponse], error) {
-	return c.removeGroup.CallUnary(ctx, req)
+func (c *accessServiceClient) RemoveGroup(ctx context.Context, req *v1.RemoveGroupRequest) (*v1.RemoveGroupResponse, error) {
+	response, err := c.removeGroup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GrantRole calls argon.v1.AccessService.GrantRole.
-func (c *accessServiceClient) GrantRole(ctx context.Context, req *connect.Request[v1.GrantRoleRequest]) (*connect.Response[v1.GrantRoleResponse], error) {
-	return c.grantRole.CallUnary(ctx, req)
+func (c *accessServiceClient) GrantRole(ctx context.Context, req *v1.GrantRoleRequest) (*v1.GrantRoleResponse, error) {
+	response, err := c.grantRole.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RevokeRole calls argon.v1.AccessService.RevokeRole.
-func (c *accessServiceClient) RevokeRole(ctx context.Context, req *connect.Request[v1.RevokeRoleRequest]) (*connect.Response[v1.RevokeRoleResponse], error) {
-	return c.revokeRole.CallUnary(ctx, req)
+func (c *accessServiceClient) RevokeRole(ctx context.Context, req *v1.RevokeRoleRequest) (*v1.RevokeRoleResponse, error) {
+	response, err := c.revokeRole.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListRoles calls argon.v1.AccessService.ListRoles.
-func (c *accessServiceClient) ListRoles(ctx context.Context, req *connect.Request[v1.ListRolesRequest]) (*connect.Response[v1.ListRolesResponse], error) {
-	return c.listRoles.CallUnary(ctx, req)
+func (c *accessServiceClient) ListRoles(ctx context.Context, req *v1.ListRolesRequest) (*v1.ListRolesResponse, error) {
+	response, err := c.listRoles.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetIdentityProvider calls argon.v1.AccessService.SetIdentityProvider.
-func (c *accessServiceClient) SetIdentityProvider(ctx context.Context, req *connect.Request[v1.SetIdentityProviderRequest]) (*connect.Response[v1.SetIdentityProviderResponse], error) {
-	return c.setIdentityProvider.CallUnary(ctx, req)
+func (c *accessServiceClient) SetIdentityProvider(ctx context.Context, req *v1.SetIdentityProviderRequest) (*v1.SetIdentityProviderResponse, error) {
+	response, err := c.setIdentityProvider.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetIdentityProvider calls argon.v1.AccessService.GetIdentityProvider.
-func (c *accessServiceClient) GetIdentityProvider(ctx context.Context, req *connect.Request[v1.GetIdentityProviderRequest]) (*connect.Response[v1.GetIdentityProviderResponse], error) {
-	return c.getIdentityProvider.CallUnary(ctx, req)
+func (c *accessServiceClient) GetIdentityProvider(ctx context.Context, req *v1.GetIdentityProviderRequest) (*v1.GetIdentityProviderResponse, error) {
+	response, err := c.getIdentityProvider.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AccessServiceHandler is an implementation of the argon.v1.AccessService service.
 type AccessServiceHandler interface {
 	// Creates a project with its own default network.
-	CreateProject(context.Context, *connect.Request[v1.CreateProjectRequest]) (*connect.Response[v1.CreateProjectResponse], error)
-	ListProjects(context.Context, *connect.Request[v1.ListProjectsRequest]) (*connect.Response[v1.ListProjectsResponse], error)
-	GetProject(context.Context, *connect.Request[v1.GetProjectRequest]) (*connect.Response[v1.GetProjectResponse], error)
-	SetProject(context.Context, *connect.Request[v1.SetProjectRequest]) (*connect.Response[v1.SetProjectResponse], error)
+	CreateProject(context.Context, *v1.CreateProjectRequest) (*v1.CreateProjectResponse, error)
+	ListProjects(context.Context, *v1.ListProjectsRequest) (*v1.ListProjectsResponse, error)
+	GetProject(context.Context, *v1.GetProjectRequest) (*v1.GetProjectResponse, error)
+	SetProject(context.Context, *v1.SetProjectRequest) (*v1.SetProjectResponse, error)
 	// Removes a project with its default network and its role bindings. The project must own nothing
 	// else.
-	RemoveProject(context.Context, *connect.Request[v1.RemoveProjectRequest]) (*connect.Response[v1.RemoveProjectResponse], error)
-	CreateUser(context.Context, *connect.Request[v1.CreateUserRequest]) (*connect.Response[v1.CreateUserResponse], error)
-	ListUsers(context.Context, *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error)
-	GetUser(context.Context, *connect.Request[v1.GetUserRequest]) (*connect.Response[v1.GetUserResponse], error)
-	SetUser(context.Context, *connect.Request[v1.SetUserRequest]) (*connect.Response[v1.SetUserResponse], error)
+	RemoveProject(context.Context, *v1.RemoveProjectRequest) (*v1.RemoveProjectResponse, error)
+	CreateUser(context.Context, *v1.CreateUserRequest) (*v1.CreateUserResponse, error)
+	ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error)
+	GetUser(context.Context, *v1.GetUserRequest) (*v1.GetUserResponse, error)
+	SetUser(context.Context, *v1.SetUserRequest) (*v1.SetUserResponse, error)
 	// Removes a user and revokes the user's sessions, API tokens and client certificates.
-	RemoveUser(context.Context, *connect.Request[v1.RemoveUserRequest]) (*connect.Response[v1.RemoveUserResponse], error)
-	CreateGroup(context.Context, *connect.Request[v1.CreateGroupRequest]) (*connect.Response[v1.CreateGroupResponse], error)
-	ListGroups(context.Context, *connect.Request[v1.ListGroupsRequest]) (*connect.Response[v1.ListGroupsResponse], error)
-	GetGroup(context.Context, *connect.Request[v1.GetGroupRequest]) (*connect.Response[v1.GetGroupResponse], error)
-	SetGroup(context.Context, *connect.Request[v1.SetGroupRequest]) (*connect.Response[v1.SetGroupResponse], error)
-	RemoveGroup(context.Context, *connect.Request[v1.RemoveGroupRequest]) (*connect.Response[v1.RemoveGroupResponse], error)
+	RemoveUser(context.Context, *v1.RemoveUserRequest) (*v1.RemoveUserResponse, error)
+	CreateGroup(context.Context, *v1.CreateGroupRequest) (*v1.CreateGroupResponse, error)
+	ListGroups(context.Context, *v1.ListGroupsRequest) (*v1.ListGroupsResponse, error)
+	GetGroup(context.Context, *v1.GetGroupRequest) (*v1.GetGroupResponse, error)
+	SetGroup(context.Context, *v1.SetGroupRequest) (*v1.SetGroupResponse, error)
+	RemoveGroup(context.Context, *v1.RemoveGroupRequest) (*v1.RemoveGroupResponse, error)
 	// Binds a role to a user or a group, and replaces the role that was bound in the same project.
 	// The caller must be an admin there.
-	GrantRole(context.Context, *connect.Request[v1.GrantRoleRequest]) (*connect.Response[v1.GrantRoleResponse], error)
-	RevokeRole(context.Context, *connect.Request[v1.RevokeRoleRequest]) (*connect.Response[v1.RevokeRoleResponse], error)
+	GrantRole(context.Context, *v1.GrantRoleRequest) (*v1.GrantRoleResponse, error)
+	RevokeRole(context.Context, *v1.RevokeRoleRequest) (*v1.RevokeRoleResponse, error)
 	// Lists the role bindings of the projects that the caller administers.
-	ListRoles(context.Context, *connect.Request[v1.ListRolesRequest]) (*connect.Response[v1.ListRolesResponse], error)
+	ListRoles(context.Context, *v1.ListRolesRequest) (*v1.ListRolesResponse, error)
 	// Configures OpenID Connect after checking that the provider is reachable. A request without a
 	// provider disables it.
-	SetIdentityProvider(context.Context, *connect.Request[v1.SetIdentityProviderRequest]) (*connect.Response[v1.SetIdentityProviderResponse], error)
-	GetIdentityProvider(context.Context, *connect.Request[v1.GetIdentityProviderRequest]) (*connect.Response[v1.GetIdentityProviderResponse], error)
+	SetIdentityProvider(context.Context, *v1.SetIdentityProviderRequest) (*v1.SetIdentityProviderResponse, error)
+	GetIdentityProvider(context.Context, *v1.GetIdentityProviderRequest) (*v1.GetIdentityProviderResponse, error)
 }
 
 // NewAccessServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -421,121 +501,121 @@ type AccessServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAccessServiceHandler(svc AccessServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	accessServiceMethods := v1.File_argon_v1_access_service_proto.Services().ByName("AccessService").Methods()
-	accessServiceCreateProjectHandler := connect.NewUnaryHandler(
+	accessServiceCreateProjectHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceCreateProjectProcedure,
 		svc.CreateProject,
 		connect.WithSchema(accessServiceMethods.ByName("CreateProject")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceListProjectsHandler := connect.NewUnaryHandler(
+	accessServiceListProjectsHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceListProjectsProcedure,
 		svc.ListProjects,
 		connect.WithSchema(accessServiceMethods.ByName("ListProjects")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceGetProjectHandler := connect.NewUnaryHandler(
+	accessServiceGetProjectHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceGetProjectProcedure,
 		svc.GetProject,
 		connect.WithSchema(accessServiceMethods.ByName("GetProject")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceSetProjectHandler := connect.NewUnaryHandler(
+	accessServiceSetProjectHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceSetProjectProcedure,
 		svc.SetProject,
 		connect.WithSchema(accessServiceMethods.ByName("SetProject")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceRemoveProjectHandler := connect.NewUnaryHandler(
+	accessServiceRemoveProjectHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceRemoveProjectProcedure,
 		svc.RemoveProject,
 		connect.WithSchema(accessServiceMethods.ByName("RemoveProject")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceCreateUserHandler := connect.NewUnaryHandler(
+	accessServiceCreateUserHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceCreateUserProcedure,
 		svc.CreateUser,
 		connect.WithSchema(accessServiceMethods.ByName("CreateUser")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceListUsersHandler := connect.NewUnaryHandler(
+	accessServiceListUsersHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceListUsersProcedure,
 		svc.ListUsers,
 		connect.WithSchema(accessServiceMethods.ByName("ListUsers")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceGetUserHandler := connect.NewUnaryHandler(
+	accessServiceGetUserHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceGetUserProcedure,
 		svc.GetUser,
 		connect.WithSchema(accessServiceMethods.ByName("GetUser")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceSetUserHandler := connect.NewUnaryHandler(
+	accessServiceSetUserHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceSetUserProcedure,
 		svc.SetUser,
 		connect.WithSchema(accessServiceMethods.ByName("SetUser")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceRemoveUserHandler := connect.NewUnaryHandler(
+	accessServiceRemoveUserHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceRemoveUserProcedure,
 		svc.RemoveUser,
 		connect.WithSchema(accessServiceMethods.ByName("RemoveUser")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceCreateGroupHandler := connect.NewUnaryHandler(
+	accessServiceCreateGroupHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceCreateGroupProcedure,
 		svc.CreateGroup,
 		connect.WithSchema(accessServiceMethods.ByName("CreateGroup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceListGroupsHandler := connect.NewUnaryHandler(
+	accessServiceListGroupsHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceListGroupsProcedure,
 		svc.ListGroups,
 		connect.WithSchema(accessServiceMethods.ByName("ListGroups")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceGetGroupHandler := connect.NewUnaryHandler(
+	accessServiceGetGroupHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceGetGroupProcedure,
 		svc.GetGroup,
 		connect.WithSchema(accessServiceMethods.ByName("GetGroup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceSetGroupHandler := connect.NewUnaryHandler(
+	accessServiceSetGroupHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceSetGroupProcedure,
 		svc.SetGroup,
 		connect.WithSchema(accessServiceMethods.ByName("SetGroup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceRemoveGroupHandler := connect.NewUnaryHandler(
+	accessServiceRemoveGroupHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceRemoveGroupProcedure,
 		svc.RemoveGroup,
 		connect.WithSchema(accessServiceMethods.ByName("RemoveGroup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceGrantRoleHandler := connect.NewUnaryHandler(
+	accessServiceGrantRoleHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceGrantRoleProcedure,
 		svc.GrantRole,
 		connect.WithSchema(accessServiceMethods.ByName("GrantRole")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceRevokeRoleHandler := connect.NewUnaryHandler(
+	accessServiceRevokeRoleHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceRevokeRoleProcedure,
 		svc.RevokeRole,
 		connect.WithSchema(accessServiceMethods.ByName("RevokeRole")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceListRolesHandler := connect.NewUnaryHandler(
+	accessServiceListRolesHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceListRolesProcedure,
 		svc.ListRoles,
 		connect.WithSchema(accessServiceMethods.ByName("ListRoles")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceSetIdentityProviderHandler := connect.NewUnaryHandler(
+	accessServiceSetIdentityProviderHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceSetIdentityProviderProcedure,
 		svc.SetIdentityProvider,
 		connect.WithSchema(accessServiceMethods.ByName("SetIdentityProvider")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceGetIdentityProviderHandler := connect.NewUnaryHandler(
+	accessServiceGetIdentityProviderHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceGetIdentityProviderProcedure,
 		svc.GetIdentityProvider,
 		connect.WithSchema(accessServiceMethods.ByName("GetIdentityProvider")),
@@ -592,82 +672,82 @@ func NewAccessServiceHandler(svc AccessServiceHandler, opts ...connect.HandlerOp
 // UnimplementedAccessServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedAccessServiceHandler struct{}
 
-func (UnimplementedAccessServiceHandler) CreateProject(context.Context, *connect.Request[v1.CreateProjectRequest]) (*connect.Response[v1.CreateProjectResponse], error) {
+func (UnimplementedAccessServiceHandler) CreateProject(context.Context, *v1.CreateProjectRequest) (*v1.CreateProjectResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.CreateProject is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) ListProjects(context.Context, *connect.Request[v1.ListProjectsRequest]) (*connect.Response[v1.ListProjectsResponse], error) {
+func (UnimplementedAccessServiceHandler) ListProjects(context.Context, *v1.ListProjectsRequest) (*v1.ListProjectsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.ListProjects is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) GetProject(context.Context, *connect.Request[v1.GetProjectRequest]) (*connect.Response[v1.GetProjectResponse], error) {
+func (UnimplementedAccessServiceHandler) GetProject(context.Context, *v1.GetProjectRequest) (*v1.GetProjectResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.GetProject is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) SetProject(context.Context, *connect.Request[v1.SetProjectRequest]) (*connect.Response[v1.SetProjectResponse], error) {
+func (UnimplementedAccessServiceHandler) SetProject(context.Context, *v1.SetProjectRequest) (*v1.SetProjectResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.SetProject is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) RemoveProject(context.Context, *connect.Request[v1.RemoveProjectRequest]) (*connect.Response[v1.RemoveProjectResponse], error) {
+func (UnimplementedAccessServiceHandler) RemoveProject(context.Context, *v1.RemoveProjectRequest) (*v1.RemoveProjectResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.RemoveProject is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) CreateUser(context.Context, *connect.Request[v1.CreateUserRequest]) (*connect.Response[v1.CreateUserResponse], error) {
+func (UnimplementedAccessServiceHandler) CreateUser(context.Context, *v1.CreateUserRequest) (*v1.CreateUserResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.CreateUser is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) ListUsers(context.Context, *connect.Request[v1.ListUsersRequest]) (*connect.Response[v1.ListUsersResponse], error) {
+func (UnimplementedAccessServiceHandler) ListUsers(context.Context, *v1.ListUsersRequest) (*v1.ListUsersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.ListUsers is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) GetUser(context.Context, *connect.Request[v1.GetUserRequest]) (*connect.Response[v1.GetUserResponse], error) {
+func (UnimplementedAccessServiceHandler) GetUser(context.Context, *v1.GetUserRequest) (*v1.GetUserResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.GetUser is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) SetUser(context.Context, *connect.Request[v1.SetUserRequest]) (*connect.Response[v1.SetUserResponse], error) {
+func (UnimplementedAccessServiceHandler) SetUser(context.Context, *v1.SetUserRequest) (*v1.SetUserResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.SetUser is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) RemoveUser(context.Context, *connect.Request[v1.RemoveUserRequest]) (*connect.Response[v1.RemoveUserResponse], error) {
+func (UnimplementedAccessServiceHandler) RemoveUser(context.Context, *v1.RemoveUserRequest) (*v1.RemoveUserResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.RemoveUser is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) CreateGroup(context.Context, *connect.Request[v1.CreateGroupRequest]) (*connect.Response[v1.CreateGroupResponse], error) {
+func (UnimplementedAccessServiceHandler) CreateGroup(context.Context, *v1.CreateGroupRequest) (*v1.CreateGroupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.CreateGroup is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) ListGroups(context.Context, *connect.Request[v1.ListGroupsRequest]) (*connect.Response[v1.ListGroupsResponse], error) {
+func (UnimplementedAccessServiceHandler) ListGroups(context.Context, *v1.ListGroupsRequest) (*v1.ListGroupsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.ListGroups is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) GetGroup(context.Context, *connect.Request[v1.GetGroupRequest]) (*connect.Response[v1.GetGroupResponse], error) {
+func (UnimplementedAccessServiceHandler) GetGroup(context.Context, *v1.GetGroupRequest) (*v1.GetGroupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.GetGroup is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) SetGroup(context.Context, *connect.Request[v1.SetGroupRequest]) (*connect.Response[v1.SetGroupResponse], error) {
+func (UnimplementedAccessServiceHandler) SetGroup(context.Context, *v1.SetGroupRequest) (*v1.SetGroupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.SetGroup is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) RemoveGroup(context.Context, *connect.Request[v1.RemoveGroupRequest]) (*connect.Response[v1.RemoveGroupResponse], error) {
+func (UnimplementedAccessServiceHandler) RemoveGroup(context.Context, *v1.RemoveGroupRequest) (*v1.RemoveGroupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.RemoveGroup is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) GrantRole(context.Context, *connect.Request[v1.GrantRoleRequest]) (*connect.Response[v1.GrantRoleResponse], error) {
+func (UnimplementedAccessServiceHandler) GrantRole(context.Context, *v1.GrantRoleRequest) (*v1.GrantRoleResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.GrantRole is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) RevokeRole(context.Context, *connect.Request[v1.RevokeRoleRequest]) (*connect.Response[v1.RevokeRoleResponse], error) {
+func (UnimplementedAccessServiceHandler) RevokeRole(context.Context, *v1.RevokeRoleRequest) (*v1.RevokeRoleResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.RevokeRole is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) ListRoles(context.Context, *connect.Request[v1.ListRolesRequest]) (*connect.Response[v1.ListRolesResponse], error) {
+func (UnimplementedAccessServiceHandler) ListRoles(context.Context, *v1.ListRolesRequest) (*v1.ListRolesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.ListRoles is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) SetIdentityProvider(context.Context, *connect.Request[v1.SetIdentityProviderRequest]) (*connect.Response[v1.SetIdentityProviderResponse], error) {
+func (UnimplementedAccessServiceHandler) SetIdentityProvider(context.Context, *v1.SetIdentityProviderRequest) (*v1.SetIdentityProviderResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.SetIdentityProvider is not implemented"))
 }
 
-func (UnimplementedAccessServiceHandler) GetIdentityProvider(context.Context, *connect.Request[v1.GetIdentityProviderRequest]) (*connect.Response[v1.GetIdentityProviderResponse], error) {
+func (UnimplementedAccessServiceHandler) GetIdentityProvider(context.Context, *v1.GetIdentityProviderRequest) (*v1.GetIdentityProviderResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.GetIdentityProvider is not implemented"))
 }

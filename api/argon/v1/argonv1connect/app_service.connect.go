@@ -70,34 +70,34 @@ const (
 type AppServiceClient interface {
 	// Creates an app. It returns once the app is recorded; the cluster then keeps its instances
 	// running.
-	CreateApp(context.Context, *connect.Request[v1.CreateAppRequest]) (*connect.Response[v1.CreateAppResponse], error)
-	ListApps(context.Context, *connect.Request[v1.ListAppsRequest]) (*connect.Response[v1.ListAppsResponse], error)
-	GetApp(context.Context, *connect.Request[v1.GetAppRequest]) (*connect.Response[v1.GetAppResponse], error)
+	CreateApp(context.Context, *v1.CreateAppRequest) (*v1.CreateAppResponse, error)
+	ListApps(context.Context, *v1.ListAppsRequest) (*v1.ListAppsResponse, error)
+	GetApp(context.Context, *v1.GetAppRequest) (*v1.GetAppResponse, error)
 	// Streams the app's current state and every later change. The stream ends with not_found when the
 	// app is removed.
-	WatchApp(context.Context, *connect.Request[v1.WatchAppRequest]) (*connect.ServerStreamForClient[v1.WatchAppResponse], error)
+	WatchApp(context.Context, *v1.WatchAppRequest) (*connect.ServerStreamForClient[v1.WatchAppResponse], error)
 	// Updates an app. Instances are replaced one at a time if necessary.
-	SetApp(context.Context, *connect.Request[v1.SetAppRequest]) (*connect.Response[v1.SetAppResponse], error)
+	SetApp(context.Context, *v1.SetAppRequest) (*v1.SetAppResponse, error)
 	// Rolls an app back to an earlier revision.
-	RollBackApp(context.Context, *connect.Request[v1.RollBackAppRequest]) (*connect.Response[v1.RollBackAppResponse], error)
-	StartApp(context.Context, *connect.Request[v1.StartAppRequest]) (*connect.Response[v1.StartAppResponse], error)
-	StopApp(context.Context, *connect.Request[v1.StopAppRequest]) (*connect.Response[v1.StopAppResponse], error)
+	RollBackApp(context.Context, *v1.RollBackAppRequest) (*v1.RollBackAppResponse, error)
+	StartApp(context.Context, *v1.StartAppRequest) (*v1.StartAppResponse, error)
+	StopApp(context.Context, *v1.StopAppRequest) (*v1.StopAppResponse, error)
 	// Restarts an app's instances one at a time.
-	RestartApp(context.Context, *connect.Request[v1.RestartAppRequest]) (*connect.Response[v1.RestartAppResponse], error)
+	RestartApp(context.Context, *v1.RestartAppRequest) (*v1.RestartAppResponse, error)
 	// Removes an app and returns once no instance is running. Its volumes are kept.
-	RemoveApp(context.Context, *connect.Request[v1.RemoveAppRequest]) (*connect.Response[v1.RemoveAppResponse], error)
+	RemoveApp(context.Context, *v1.RemoveAppRequest) (*v1.RemoveAppResponse, error)
 	// Streams the output of an app's instances. It can be called on any server.
-	ReadAppLog(context.Context, *connect.Request[v1.ReadAppLogRequest]) (*connect.ServerStreamForClient[v1.ReadAppLogResponse], error)
+	ReadAppLog(context.Context, *v1.ReadAppLogRequest) (*connect.ServerStreamForClient[v1.ReadAppLogResponse], error)
 	// Runs a command in an instance. It can be called on any server. The first message specifies the
 	// command.
-	ExecInApp(context.Context) *connect.BidiStreamForClient[v1.ExecInAppRequest, v1.ExecInAppResponse]
+	ExecInApp(context.Context) (*connect.BidiStreamForClientSimple[v1.ExecInAppRequest, v1.ExecInAppResponse], error)
 	// Issues a certificate for an app instance's public key. Confined servers call it on a voter,
 	// because they do not have the CA that signs app certificates. The names in the certificate come
 	// from the catalog.
-	SignAppCertificate(context.Context, *connect.Request[v1.SignAppCertificateRequest]) (*connect.Response[v1.SignAppCertificateResponse], error)
+	SignAppCertificate(context.Context, *v1.SignAppCertificateRequest) (*v1.SignAppCertificateResponse, error)
 	// Creates a bus, which is a singleton app with one replicated volume. Use the other methods of
 	// this service to read, change and remove it.
-	CreateBus(context.Context, *connect.Request[v1.CreateBusRequest]) (*connect.Response[v1.CreateBusResponse], error)
+	CreateBus(context.Context, *v1.CreateBusRequest) (*v1.CreateBusResponse, error)
 }
 
 // NewAppServiceClient constructs a client for the argon.v1.AppService service. By default, it uses
@@ -217,107 +217,151 @@ type appServiceClient struct {
 }
 
 // CreateApp calls argon.v1.AppService.CreateApp.
-func (c *appServiceClient) CreateApp(ctx context.Context, req *connect.Request[v1.CreateAppRequest]) (*connect.Response[v1.CreateAppResponse], error) {
-	return c.createApp.CallUnary(ctx, req)
+func (c *appServiceClient) CreateApp(ctx context.Context, req *v1.CreateAppRequest) (*v1.CreateAppResponse, error) {
+	response, err := c.createApp.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListApps calls argon.v1.AppService.ListApps.
-func (c *appServiceClient) ListApps(ctx context.Context, req *connect.Request[v1.ListAppsRequest]) (*connect.Response[v1.ListAppsResponse], error) {
-	return c.listApps.CallUnary(ctx, req)
+func (c *appServiceClient) ListApps(ctx context.Context, req *v1.ListAppsRequest) (*v1.ListAppsResponse, error) {
+	response, err := c.listApps.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetApp calls argon.v1.AppService.GetApp.
-func (c *appServiceClient) GetApp(ctx context.Context, req *connect.Request[v1.GetAppRequest]) (*connect.Response[v1.GetAppResponse], error) {
-	return c.getApp.CallUnary(ctx, req)
+func (c *appServiceClient) GetApp(ctx context.Context, req *v1.GetAppRequest) (*v1.GetAppResponse, error) {
+	response, err := c.getApp.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WatchApp calls argon.v1.AppService.WatchApp.
-func (c *appServiceClient) WatchApp(ctx context.Context, req *connect.Request[v1.WatchAppRequest]) (*connect.ServerStreamForClient[v1.WatchAppResponse], error) {
-	return c.watchApp.CallServerStream(ctx, req)
+func (c *appServiceClient) WatchApp(ctx context.Context, req *v1.WatchAppRequest) (*connect.ServerStreamForClient[v1.WatchAppResponse], error) {
+	return c.watchApp.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // SetApp calls argon.v1.AppService.SetApp.
-func (c *appServiceClient) SetApp(ctx context.Context, req *connect.Request[v1.SetAppRequest]) (*connect.Response[v1.SetAppResponse], error) {
-	return c.setApp.CallUnary(ctx, req)
+func (c *appServiceClient) SetApp(ctx context.Context, req *v1.SetAppRequest) (*v1.SetAppResponse, error) {
+	response, err := c.setApp.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RollBackApp calls argon.v1.AppService.RollBackApp.
-func (c *appServiceClient) RollBackApp(ctx context.Context, req *connect.Request[v1.RollBackAppRequest]) (*connect.Response[v1.RollBackAppResponse], error) {
-	return c.rollBackApp.CallUnary(ctx, req)
+func (c *appServiceClient) RollBackApp(ctx context.Context, req *v1.RollBackAppRequest) (*v1.RollBackAppResponse, error) {
+	response, err := c.rollBackApp.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StartApp calls argon.v1.AppService.StartApp.
-func (c *appServiceClient) StartApp(ctx context.Context, req *connect.Request[v1.StartAppRequest]) (*connect.Response[v1.StartAppResponse], error) {
-	return c.startApp.CallUnary(ctx, req)
+func (c *appServiceClient) StartApp(ctx context.Context, req *v1.StartAppRequest) (*v1.StartAppResponse, error) {
+	response, err := c.startApp.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StopApp calls argon.v1.AppService.StopApp.
-func (c *appServiceClient) StopApp(ctx context.Context, req *connect.Request[v1.StopAppRequest]) (*connect.Response[v1.StopAppResponse], error) {
-	return c.stopApp.CallUnary(ctx, req)
+func (c *appServiceClient) StopApp(ctx context.Context, req *v1.StopAppRequest) (*v1.StopAppResponse, error) {
+	response, err := c.stopApp.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RestartApp calls argon.v1.AppService.RestartApp.
-func (c *appServiceClient) RestartApp(ctx context.Context, req *connect.Request[v1.RestartAppRequest]) (*connect.Response[v1.RestartAppResponse], error) {
-	return c.restartApp.CallUnary(ctx, req)
+func (c *appServiceClient) RestartApp(ctx context.Context, req *v1.RestartAppRequest) (*v1.RestartAppResponse, error) {
+	response, err := c.restartApp.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveApp calls argon.v1.AppService.RemoveApp.
-func (c *appServiceClient) RemoveApp(ctx context.Context, req *connect.Request[v1.RemoveAppRequest]) (*connect.Response[v1.RemoveAppResponse], error) {
-	return c.removeApp.CallUnary(ctx, req)
+func (c *appServiceClient) RemoveApp(ctx context.Context, req *v1.RemoveAppRequest) (*v1.RemoveAppResponse, error) {
+	response, err := c.removeApp.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReadAppLog calls argon.v1.AppService.ReadAppLog.
-func (c *appServiceClient) ReadAppLog(ctx context.Context, req *connect.Request[v1.ReadAppLogRequest]) (*connect.ServerStreamForClient[v1.ReadAppLogResponse], error) {
-	return c.readAppLog.CallServerStream(ctx, req)
+func (c *appServiceClient) ReadAppLog(ctx context.Context, req *v1.ReadAppLogRequest) (*connect.ServerStreamForClient[v1.ReadAppLogResponse], error) {
+	return c.readAppLog.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ExecInApp calls argon.v1.AppService.ExecInApp.
-func (c *appServiceClient) ExecInApp(ctx context.Context) *connect.BidiStreamForClient[v1.ExecInAppRequest, v1.ExecInAppResponse] {
-	return c.execInApp.CallBidiStream(ctx)
+func (c *appServiceClient) ExecInApp(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.ExecInAppRequest, v1.ExecInAppResponse], error) {
+	return c.execInApp.CallBidiStreamSimple(ctx)
 }
 
 // SignAppCertificate calls argon.v1.AppService.SignAppCertificate.
-func (c *appServiceClient) SignAppCertificate(ctx context.Context, req *connect.Request[v1.SignAppCertificateRequest]) (*connect.Response[v1.SignAppCertificateResponse], error) {
-	return c.signAppCertificate.CallUnary(ctx, req)
+func (c *appServiceClient) SignAppCertificate(ctx context.Context, req *v1.SignAppCertificateRequest) (*v1.SignAppCertificateResponse, error) {
+	response, err := c.signAppCertificate.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateBus calls argon.v1.AppService.CreateBus.
-func (c *appServiceClient) CreateBus(ctx context.Context, req *connect.Request[v1.CreateBusRequest]) (*connect.Response[v1.CreateBusResponse], error) {
-	return c.createBus.CallUnary(ctx, req)
+func (c *appServiceClient) CreateBus(ctx context.Context, req *v1.CreateBusRequest) (*v1.CreateBusResponse, error) {
+	response, err := c.createBus.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AppServiceHandler is an implementation of the argon.v1.AppService service.
 type AppServiceHandler interface {
 	// Creates an app. It returns once the app is recorded; the cluster then keeps its instances
 	// running.
-	CreateApp(context.Context, *connect.Request[v1.CreateAppRequest]) (*connect.Response[v1.CreateAppResponse], error)
-	ListApps(context.Context, *connect.Request[v1.ListAppsRequest]) (*connect.Response[v1.ListAppsResponse], error)
-	GetApp(context.Context, *connect.Request[v1.GetAppRequest]) (*connect.Response[v1.GetAppResponse], error)
+	CreateApp(context.Context, *v1.CreateAppRequest) (*v1.CreateAppResponse, error)
+	ListApps(context.Context, *v1.ListAppsRequest) (*v1.ListAppsResponse, error)
+	GetApp(context.Context, *v1.GetAppRequest) (*v1.GetAppResponse, error)
 	// Streams the app's current state and every later change. The stream ends with not_found when the
 	// app is removed.
-	WatchApp(context.Context, *connect.Request[v1.WatchAppRequest], *connect.ServerStream[v1.WatchAppResponse]) error
+	WatchApp(context.Context, *v1.WatchAppRequest, *connect.ServerStream[v1.WatchAppResponse]) error
 	// Updates an app. Instances are replaced one at a time if necessary.
-	SetApp(context.Context, *connect.Request[v1.SetAppRequest]) (*connect.Response[v1.SetAppResponse], error)
+	SetApp(context.Context, *v1.SetAppRequest) (*v1.SetAppResponse, error)
 	// Rolls an app back to an earlier revision.
-	RollBackApp(context.Context, *connect.Request[v1.RollBackAppRequest]) (*connect.Response[v1.RollBackAppResponse], error)
-	StartApp(context.Context, *connect.Request[v1.StartAppRequest]) (*connect.Response[v1.StartAppResponse], error)
-	StopApp(context.Context, *connect.Request[v1.StopAppRequest]) (*connect.Response[v1.StopAppResponse], error)
+	RollBackApp(context.Context, *v1.RollBackAppRequest) (*v1.RollBackAppResponse, error)
+	StartApp(context.Context, *v1.StartAppRequest) (*v1.StartAppResponse, error)
+	StopApp(context.Context, *v1.StopAppRequest) (*v1.StopAppResponse, error)
 	// Restarts an app's instances one at a time.
-	RestartApp(context.Context, *connect.Request[v1.RestartAppRequest]) (*connect.Response[v1.RestartAppResponse], error)
+	RestartApp(context.Context, *v1.RestartAppRequest) (*v1.RestartAppResponse, error)
 	// Removes an app and returns once no instance is running. Its volumes are kept.
-	RemoveApp(context.Context, *connect.Request[v1.RemoveAppRequest]) (*connect.Response[v1.RemoveAppResponse], error)
+	RemoveApp(context.Context, *v1.RemoveAppRequest) (*v1.RemoveAppResponse, error)
 	// Streams the output of an app's instances. It can be called on any server.
-	ReadAppLog(context.Context, *connect.Request[v1.ReadAppLogRequest], *connect.ServerStream[v1.ReadAppLogResponse]) error
+	ReadAppLog(context.Context, *v1.ReadAppLogRequest, *connect.ServerStream[v1.ReadAppLogResponse]) error
 	// Runs a command in an instance. It can be called on any server. The first message specifies the
 	// command.
 	ExecInApp(context.Context, *connect.BidiStream[v1.ExecInAppRequest, v1.ExecInAppResponse]) error
 	// Issues a certificate for an app instance's public key. Confined servers call it on a voter,
 	// because they do not have the CA that signs app certificates. The names in the certificate come
 	// from the catalog.
-	SignAppCertificate(context.Context, *connect.Request[v1.SignAppCertificateRequest]) (*connect.Response[v1.SignAppCertificateResponse], error)
+	SignAppCertificate(context.Context, *v1.SignAppCertificateRequest) (*v1.SignAppCertificateResponse, error)
 	// Creates a bus, which is a singleton app with one replicated volume. Use the other methods of
 	// this service to read, change and remove it.
-	CreateBus(context.Context, *connect.Request[v1.CreateBusRequest]) (*connect.Response[v1.CreateBusResponse], error)
+	CreateBus(context.Context, *v1.CreateBusRequest) (*v1.CreateBusResponse, error)
 }
 
 // NewAppServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -327,67 +371,67 @@ type AppServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	appServiceMethods := v1.File_argon_v1_app_service_proto.Services().ByName("AppService").Methods()
-	appServiceCreateAppHandler := connect.NewUnaryHandler(
+	appServiceCreateAppHandler := connect.NewUnaryHandlerSimple(
 		AppServiceCreateAppProcedure,
 		svc.CreateApp,
 		connect.WithSchema(appServiceMethods.ByName("CreateApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceListAppsHandler := connect.NewUnaryHandler(
+	appServiceListAppsHandler := connect.NewUnaryHandlerSimple(
 		AppServiceListAppsProcedure,
 		svc.ListApps,
 		connect.WithSchema(appServiceMethods.ByName("ListApps")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceGetAppHandler := connect.NewUnaryHandler(
+	appServiceGetAppHandler := connect.NewUnaryHandlerSimple(
 		AppServiceGetAppProcedure,
 		svc.GetApp,
 		connect.WithSchema(appServiceMethods.ByName("GetApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceWatchAppHandler := connect.NewServerStreamHandler(
+	appServiceWatchAppHandler := connect.NewServerStreamHandlerSimple(
 		AppServiceWatchAppProcedure,
 		svc.WatchApp,
 		connect.WithSchema(appServiceMethods.ByName("WatchApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceSetAppHandler := connect.NewUnaryHandler(
+	appServiceSetAppHandler := connect.NewUnaryHandlerSimple(
 		AppServiceSetAppProcedure,
 		svc.SetApp,
 		connect.WithSchema(appServiceMethods.ByName("SetApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceRollBackAppHandler := connect.NewUnaryHandler(
+	appServiceRollBackAppHandler := connect.NewUnaryHandlerSimple(
 		AppServiceRollBackAppProcedure,
 		svc.RollBackApp,
 		connect.WithSchema(appServiceMethods.ByName("RollBackApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceStartAppHandler := connect.NewUnaryHandler(
+	appServiceStartAppHandler := connect.NewUnaryHandlerSimple(
 		AppServiceStartAppProcedure,
 		svc.StartApp,
 		connect.WithSchema(appServiceMethods.ByName("StartApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceStopAppHandler := connect.NewUnaryHandler(
+	appServiceStopAppHandler := connect.NewUnaryHandlerSimple(
 		AppServiceStopAppProcedure,
 		svc.StopApp,
 		connect.WithSchema(appServiceMethods.ByName("StopApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceRestartAppHandler := connect.NewUnaryHandler(
+	appServiceRestartAppHandler := connect.NewUnaryHandlerSimple(
 		AppServiceRestartAppProcedure,
 		svc.RestartApp,
 		connect.WithSchema(appServiceMethods.ByName("RestartApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceRemoveAppHandler := connect.NewUnaryHandler(
+	appServiceRemoveAppHandler := connect.NewUnaryHandlerSimple(
 		AppServiceRemoveAppProcedure,
 		svc.RemoveApp,
 		connect.WithSchema(appServiceMethods.ByName("RemoveApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceReadAppLogHandler := connect.NewServerStreamHandler(
+	appServiceReadAppLogHandler := connect.NewServerStreamHandlerSimple(
 		AppServiceReadAppLogProcedure,
 		svc.ReadAppLog,
 		connect.WithSchema(appServiceMethods.ByName("ReadAppLog")),
@@ -399,13 +443,13 @@ func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) 
 		connect.WithSchema(appServiceMethods.ByName("ExecInApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceSignAppCertificateHandler := connect.NewUnaryHandler(
+	appServiceSignAppCertificateHandler := connect.NewUnaryHandlerSimple(
 		AppServiceSignAppCertificateProcedure,
 		svc.SignAppCertificate,
 		connect.WithSchema(appServiceMethods.ByName("SignAppCertificate")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceCreateBusHandler := connect.NewUnaryHandler(
+	appServiceCreateBusHandler := connect.NewUnaryHandlerSimple(
 		AppServiceCreateBusProcedure,
 		svc.CreateBus,
 		connect.WithSchema(appServiceMethods.ByName("CreateBus")),
@@ -450,47 +494,47 @@ func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) 
 // UnimplementedAppServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedAppServiceHandler struct{}
 
-func (UnimplementedAppServiceHandler) CreateApp(context.Context, *connect.Request[v1.CreateAppRequest]) (*connect.Response[v1.CreateAppResponse], error) {
+func (UnimplementedAppServiceHandler) CreateApp(context.Context, *v1.CreateAppRequest) (*v1.CreateAppResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.CreateApp is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) ListApps(context.Context, *connect.Request[v1.ListAppsRequest]) (*connect.Response[v1.ListAppsResponse], error) {
+func (UnimplementedAppServiceHandler) ListApps(context.Context, *v1.ListAppsRequest) (*v1.ListAppsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.ListApps is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) GetApp(context.Context, *connect.Request[v1.GetAppRequest]) (*connect.Response[v1.GetAppResponse], error) {
+func (UnimplementedAppServiceHandler) GetApp(context.Context, *v1.GetAppRequest) (*v1.GetAppResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.GetApp is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) WatchApp(context.Context, *connect.Request[v1.WatchAppRequest], *connect.ServerStream[v1.WatchAppResponse]) error {
+func (UnimplementedAppServiceHandler) WatchApp(context.Context, *v1.WatchAppRequest, *connect.ServerStream[v1.WatchAppResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.WatchApp is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) SetApp(context.Context, *connect.Request[v1.SetAppRequest]) (*connect.Response[v1.SetAppResponse], error) {
+func (UnimplementedAppServiceHandler) SetApp(context.Context, *v1.SetAppRequest) (*v1.SetAppResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.SetApp is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) RollBackApp(context.Context, *connect.Request[v1.RollBackAppRequest]) (*connect.Response[v1.RollBackAppResponse], error) {
+func (UnimplementedAppServiceHandler) RollBackApp(context.Context, *v1.RollBackAppRequest) (*v1.RollBackAppResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.RollBackApp is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) StartApp(context.Context, *connect.Request[v1.StartAppRequest]) (*connect.Response[v1.StartAppResponse], error) {
+func (UnimplementedAppServiceHandler) StartApp(context.Context, *v1.StartAppRequest) (*v1.StartAppResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.StartApp is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) StopApp(context.Context, *connect.Request[v1.StopAppRequest]) (*connect.Response[v1.StopAppResponse], error) {
+func (UnimplementedAppServiceHandler) StopApp(context.Context, *v1.StopAppRequest) (*v1.StopAppResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.StopApp is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) RestartApp(context.Context, *connect.Request[v1.RestartAppRequest]) (*connect.Response[v1.RestartAppResponse], error) {
+func (UnimplementedAppServiceHandler) RestartApp(context.Context, *v1.RestartAppRequest) (*v1.RestartAppResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.RestartApp is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) RemoveApp(context.Context, *connect.Request[v1.RemoveAppRequest]) (*connect.Response[v1.RemoveAppResponse], error) {
+func (UnimplementedAppServiceHandler) RemoveApp(context.Context, *v1.RemoveAppRequest) (*v1.RemoveAppResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.RemoveApp is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) ReadAppLog(context.Context, *connect.Request[v1.ReadAppLogRequest], *connect.ServerStream[v1.ReadAppLogResponse]) error {
+func (UnimplementedAppServiceHandler) ReadAppLog(context.Context, *v1.ReadAppLogRequest, *connect.ServerStream[v1.ReadAppLogResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.ReadAppLog is not implemented"))
 }
 
@@ -498,10 +542,10 @@ func (UnimplementedAppServiceHandler) ExecInApp(context.Context, *connect.BidiSt
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.ExecInApp is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) SignAppCertificate(context.Context, *connect.Request[v1.SignAppCertificateRequest]) (*connect.Response[v1.SignAppCertificateResponse], error) {
+func (UnimplementedAppServiceHandler) SignAppCertificate(context.Context, *v1.SignAppCertificateRequest) (*v1.SignAppCertificateResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.SignAppCertificate is not implemented"))
 }
 
-func (UnimplementedAppServiceHandler) CreateBus(context.Context, *connect.Request[v1.CreateBusRequest]) (*connect.Response[v1.CreateBusResponse], error) {
+func (UnimplementedAppServiceHandler) CreateBus(context.Context, *v1.CreateBusRequest) (*v1.CreateBusResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.CreateBus is not implemented"))
 }

@@ -72,28 +72,28 @@ const (
 
 // AuthServiceClient is a client for the argon.v1.AuthService service.
 type AuthServiceClient interface {
-	GetLoginOptions(context.Context, *connect.Request[v1.GetLoginOptionsRequest]) (*connect.Response[v1.GetLoginOptionsResponse], error)
+	GetLoginOptions(context.Context, *v1.GetLoginOptionsRequest) (*v1.GetLoginOptionsResponse, error)
 	// Creates a session. Failed attempts are rate-limited.
-	Login(context.Context, *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error)
+	Login(context.Context, *v1.LoginRequest) (*v1.LoginResponse, error)
 	// Starts the authorization code flow with PKCE (RFC 7636).
-	BeginOidcLogin(context.Context, *connect.Request[v1.BeginOidcLoginRequest]) (*connect.Response[v1.BeginOidcLoginResponse], error)
+	BeginOidcLogin(context.Context, *v1.BeginOidcLoginRequest) (*v1.BeginOidcLoginResponse, error)
 	// Starts the device flow (RFC 8628).
-	BeginDeviceLogin(context.Context, *connect.Request[v1.BeginDeviceLoginRequest]) (*connect.Response[v1.BeginDeviceLoginResponse], error)
+	BeginDeviceLogin(context.Context, *v1.BeginDeviceLoginRequest) (*v1.BeginDeviceLoginResponse, error)
 	// Ends the caller's session.
-	Logout(context.Context, *connect.Request[v1.LogoutRequest]) (*connect.Response[v1.LogoutResponse], error)
-	WhoAmI(context.Context, *connect.Request[v1.WhoAmIRequest]) (*connect.Response[v1.WhoAmIResponse], error)
+	Logout(context.Context, *v1.LogoutRequest) (*v1.LogoutResponse, error)
+	WhoAmI(context.Context, *v1.WhoAmIRequest) (*v1.WhoAmIResponse, error)
 	// Creates a link that logs one browser in. It is valid for ten minutes.
-	CreateLoginLink(context.Context, *connect.Request[v1.CreateLoginLinkRequest]) (*connect.Response[v1.CreateLoginLinkResponse], error)
-	CreateApiToken(context.Context, *connect.Request[v1.CreateApiTokenRequest]) (*connect.Response[v1.CreateApiTokenResponse], error)
-	ListCredentials(context.Context, *connect.Request[v1.ListCredentialsRequest]) (*connect.Response[v1.ListCredentialsResponse], error)
+	CreateLoginLink(context.Context, *v1.CreateLoginLinkRequest) (*v1.CreateLoginLinkResponse, error)
+	CreateApiToken(context.Context, *v1.CreateApiTokenRequest) (*v1.CreateApiTokenResponse, error)
+	ListCredentials(context.Context, *v1.ListCredentialsRequest) (*v1.ListCredentialsResponse, error)
 	// Revokes a session or an API token, and ends its open streams.
-	RemoveCredential(context.Context, *connect.Request[v1.RemoveCredentialRequest]) (*connect.Response[v1.RemoveCredentialResponse], error)
+	RemoveCredential(context.Context, *v1.RemoveCredentialRequest) (*v1.RemoveCredentialResponse, error)
 	// Sets a password and ends the user's other sessions.
-	SetPassword(context.Context, *connect.Request[v1.SetPasswordRequest]) (*connect.Response[v1.SetPasswordResponse], error)
+	SetPassword(context.Context, *v1.SetPasswordRequest) (*v1.SetPasswordResponse, error)
 	// Generates a TOTP secret, which SetTotp then stores.
-	BeginTotp(context.Context, *connect.Request[v1.BeginTotpRequest]) (*connect.Response[v1.BeginTotpResponse], error)
+	BeginTotp(context.Context, *v1.BeginTotpRequest) (*v1.BeginTotpResponse, error)
 	// Enables or disables the second factor.
-	SetTotp(context.Context, *connect.Request[v1.SetTotpRequest]) (*connect.Response[v1.SetTotpResponse], error)
+	SetTotp(context.Context, *v1.SetTotpRequest) (*v1.SetTotpResponse, error)
 }
 
 // NewAuthServiceClient constructs a client for the argon.v1.AuthService service. By default, it
@@ -206,94 +206,146 @@ type authServiceClient struct {
 }
 
 // GetLoginOptions calls argon.v1.AuthService.GetLoginOptions.
-func (c *authServiceClient) GetLoginOptions(ctx context.Context, req *connect.Request[v1.GetLoginOptionsRequest]) (*connect.Response[v1.GetLoginOptionsResponse], error) {
-	return c.getLoginOptions.CallUnary(ctx, req)
+func (c *authServiceClient) GetLoginOptions(ctx context.Context, req *v1.GetLoginOptionsRequest) (*v1.GetLoginOptionsResponse, error) {
+	response, err := c.getLoginOptions.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Login calls argon.v1.AuthService.Login.
-func (c *authServiceClient) Login(ctx context.Context, req *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error) {
-	return c.login.CallUnary(ctx, req)
+func (c *authServiceClient) Login(ctx context.Context, req *v1.LoginRequest) (*v1.LoginResponse, error) {
+	response, err := c.login.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // BeginOidcLogin calls argon.v1.AuthService.BeginOidcLogin.
-func (c *authServiceClient) BeginOidcLogin(ctx context.Context, req *connect.Request[v1.BeginOidcLoginRequest]) (*connect.Response[v1.BeginOidcLoginResponse], error) {
-	return c.beginOidcLogin.CallUnary(ctx, req)
+func (c *authServiceClient) BeginOidcLogin(ctx context.Context, req *v1.BeginOidcLoginRequest) (*v1.BeginOidcLoginResponse, error) {
+	response, err := c.beginOidcLogin.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // BeginDeviceLogin calls argon.v1.AuthService.BeginDeviceLogin.
-func (c *authServiceClient) BeginDeviceLogin(ctx context.Context, req *connect.Request[v1.BeginDeviceLoginRequest]) (*connect.Response[v1.BeginDeviceLoginResponse], error) {
-	return c.beginDeviceLogin.CallUnary(ctx, req)
+func (c *authServiceClient) BeginDeviceLogin(ctx context.Context, req *v1.BeginDeviceLoginRequest) (*v1.BeginDeviceLoginResponse, error) {
+	response, err := c.beginDeviceLogin.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Logout calls argon.v1.AuthService.Logout.
-func (c *authServiceClient) Logout(ctx context.Context, req *connect.Request[v1.LogoutRequest]) (*connect.Response[v1.LogoutResponse], error) {
-	return c.logout.CallUnary(ctx, req)
+func (c *authServiceClient) Logout(ctx context.Context, req *v1.LogoutRequest) (*v1.LogoutResponse, error) {
+	response, err := c.logout.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WhoAmI calls argon.v1.AuthService.WhoAmI.
-func (c *authServiceClient) WhoAmI(ctx context.Context, req *connect.Request[v1.WhoAmIRequest]) (*connect.Response[v1.WhoAmIResponse], error) {
-	return c.whoAmI.CallUnary(ctx, req)
+func (c *authServiceClient) WhoAmI(ctx context.Context, req *v1.WhoAmIRequest) (*v1.WhoAmIResponse, error) {
+	response, err := c.whoAmI.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateLoginLink calls argon.v1.AuthService.CreateLoginLink.
-func (c *authServiceClient) CreateLoginLink(ctx context.Context, req *connect.Request[v1.CreateLoginLinkRequest]) (*connect.Response[v1.CreateLoginLinkResponse], error) {
-	return c.createLoginLink.CallUnary(ctx, req)
+func (c *authServiceClient) CreateLoginLink(ctx context.Context, req *v1.CreateLoginLinkRequest) (*v1.CreateLoginLinkResponse, error) {
+	response, err := c.createLoginLink.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateApiToken calls argon.v1.AuthService.CreateApiToken.
-func (c *authServiceClient) CreateApiToken(ctx context.Context, req *connect.Request[v1.CreateApiTokenRequest]) (*connect.Response[v1.CreateApiTokenResponse], error) {
-	return c.createApiToken.CallUnary(ctx, req)
+func (c *authServiceClient) CreateApiToken(ctx context.Context, req *v1.CreateApiTokenRequest) (*v1.CreateApiTokenResponse, error) {
+	response, err := c.createApiToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListCredentials calls argon.v1.AuthService.ListCredentials.
-func (c *authServiceClient) ListCredentials(ctx context.Context, req *connect.Request[v1.ListCredentialsRequest]) (*connect.Response[v1.ListCredentialsResponse], error) {
-	return c.listCredentials.CallUnary(ctx, req)
+func (c *authServiceClient) ListCredentials(ctx context.Context, req *v1.ListCredentialsRequest) (*v1.ListCredentialsResponse, error) {
+	response, err := c.listCredentials.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveCredential calls argon.v1.AuthService.RemoveCredential.
-func (c *authServiceClient) RemoveCredential(ctx context.Context, req *connect.Request[v1.RemoveCredentialRequest]) (*connect.Response[v1.RemoveCredentialResponse], error) {
-	return c.removeCredential.CallUnary(ctx, req)
+func (c *authServiceClient) RemoveCredential(ctx context.Context, req *v1.RemoveCredentialRequest) (*v1.RemoveCredentialResponse, error) {
+	response, err := c.removeCredential.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetPassword calls argon.v1.AuthService.SetPassword.
-func (c *authServiceClient) SetPassword(ctx context.Context, req *connect.Request[v1.SetPasswordRequest]) (*connect.Response[v1.SetPasswordResponse], error) {
-	return c.setPassword.CallUnary(ctx, req)
+func (c *authServiceClient) SetPassword(ctx context.Context, req *v1.SetPasswordRequest) (*v1.SetPasswordResponse, error) {
+	response, err := c.setPassword.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // BeginTotp calls argon.v1.AuthService.BeginTotp.
-func (c *authServiceClient) BeginTotp(ctx context.Context, req *connect.Request[v1.BeginTotpRequest]) (*connect.Response[v1.BeginTotpResponse], error) {
-	return c.beginTotp.CallUnary(ctx, req)
+func (c *authServiceClient) BeginTotp(ctx context.Context, req *v1.BeginTotpRequest) (*v1.BeginTotpResponse, error) {
+	response, err := c.beginTotp.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetTotp calls argon.v1.AuthService.SetTotp.
-func (c *authServiceClient) SetTotp(ctx context.Context, req *connect.Request[v1.SetTotpRequest]) (*connect.Response[v1.SetTotpResponse], error) {
-	return c.setTotp.CallUnary(ctx, req)
+func (c *authServiceClient) SetTotp(ctx context.Context, req *v1.SetTotpRequest) (*v1.SetTotpResponse, error) {
+	response, err := c.setTotp.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AuthServiceHandler is an implementation of the argon.v1.AuthService service.
 type AuthServiceHandler interface {
-	GetLoginOptions(context.Context, *connect.Request[v1.GetLoginOptionsRequest]) (*connect.Response[v1.GetLoginOptionsResponse], error)
+	GetLoginOptions(context.Context, *v1.GetLoginOptionsRequest) (*v1.GetLoginOptionsResponse, error)
 	// Creates a session. Failed attempts are rate-limited.
-	Login(context.Context, *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error)
+	Login(context.Context, *v1.LoginRequest) (*v1.LoginResponse, error)
 	// Starts the authorization code flow with PKCE (RFC 7636).
-	BeginOidcLogin(context.Context, *connect.Request[v1.BeginOidcLoginRequest]) (*connect.Response[v1.BeginOidcLoginResponse], error)
+	BeginOidcLogin(context.Context, *v1.BeginOidcLoginRequest) (*v1.BeginOidcLoginResponse, error)
 	// Starts the device flow (RFC 8628).
-	BeginDeviceLogin(context.Context, *connect.Request[v1.BeginDeviceLoginRequest]) (*connect.Response[v1.BeginDeviceLoginResponse], error)
+	BeginDeviceLogin(context.Context, *v1.BeginDeviceLoginRequest) (*v1.BeginDeviceLoginResponse, error)
 	// Ends the caller's session.
-	Logout(context.Context, *connect.Request[v1.LogoutRequest]) (*connect.Response[v1.LogoutResponse], error)
-	WhoAmI(context.Context, *connect.Request[v1.WhoAmIRequest]) (*connect.Response[v1.WhoAmIResponse], error)
+	Logout(context.Context, *v1.LogoutRequest) (*v1.LogoutResponse, error)
+	WhoAmI(context.Context, *v1.WhoAmIRequest) (*v1.WhoAmIResponse, error)
 	// Creates a link that logs one browser in. It is valid for ten minutes.
-	CreateLoginLink(context.Context, *connect.Request[v1.CreateLoginLinkRequest]) (*connect.Response[v1.CreateLoginLinkResponse], error)
-	CreateApiToken(context.Context, *connect.Request[v1.CreateApiTokenRequest]) (*connect.Response[v1.CreateApiTokenResponse], error)
-	ListCredentials(context.Context, *connect.Request[v1.ListCredentialsRequest]) (*connect.Response[v1.ListCredentialsResponse], error)
+	CreateLoginLink(context.Context, *v1.CreateLoginLinkRequest) (*v1.CreateLoginLinkResponse, error)
+	CreateApiToken(context.Context, *v1.CreateApiTokenRequest) (*v1.CreateApiTokenResponse, error)
+	ListCredentials(context.Context, *v1.ListCredentialsRequest) (*v1.ListCredentialsResponse, error)
 	// Revokes a session or an API token, and ends its open streams.
-	RemoveCredential(context.Context, *connect.Request[v1.RemoveCredentialRequest]) (*connect.Response[v1.RemoveCredentialResponse], error)
+	RemoveCredential(context.Context, *v1.RemoveCredentialRequest) (*v1.RemoveCredentialResponse, error)
 	// Sets a password and ends the user's other sessions.
-	SetPassword(context.Context, *connect.Request[v1.SetPasswordRequest]) (*connect.Response[v1.SetPasswordResponse], error)
+	SetPassword(context.Context, *v1.SetPasswordRequest) (*v1.SetPasswordResponse, error)
 	// Generates a TOTP secret, which SetTotp then stores.
-	BeginTotp(context.Context, *connect.Request[v1.BeginTotpRequest]) (*connect.Response[v1.BeginTotpResponse], error)
+	BeginTotp(context.Context, *v1.BeginTotpRequest) (*v1.BeginTotpResponse, error)
 	// Enables or disables the second factor.
-	SetTotp(context.Context, *connect.Request[v1.SetTotpRequest]) (*connect.Response[v1.SetTotpResponse], error)
+	SetTotp(context.Context, *v1.SetTotpRequest) (*v1.SetTotpResponse, error)
 }
 
 // NewAuthServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -303,79 +355,79 @@ type AuthServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAuthServiceHandler(svc AuthServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	authServiceMethods := v1.File_argon_v1_auth_service_proto.Services().ByName("AuthService").Methods()
-	authServiceGetLoginOptionsHandler := connect.NewUnaryHandler(
+	authServiceGetLoginOptionsHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceGetLoginOptionsProcedure,
 		svc.GetLoginOptions,
 		connect.WithSchema(authServiceMethods.ByName("GetLoginOptions")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceLoginHandler := connect.NewUnaryHandler(
+	authServiceLoginHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceLoginProcedure,
 		svc.Login,
 		connect.WithSchema(authServiceMethods.ByName("Login")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceBeginOidcLoginHandler := connect.NewUnaryHandler(
+	authServiceBeginOidcLoginHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceBeginOidcLoginProcedure,
 		svc.BeginOidcLogin,
 		connect.WithSchema(authServiceMethods.ByName("BeginOidcLogin")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceBeginDeviceLoginHandler := connect.NewUnaryHandler(
+	authServiceBeginDeviceLoginHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceBeginDeviceLoginProcedure,
 		svc.BeginDeviceLogin,
 		connect.WithSchema(authServiceMethods.ByName("BeginDeviceLogin")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceLogoutHandler := connect.NewUnaryHandler(
+	authServiceLogoutHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceLogoutProcedure,
 		svc.Logout,
 		connect.WithSchema(authServiceMethods.ByName("Logout")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceWhoAmIHandler := connect.NewUnaryHandler(
+	authServiceWhoAmIHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceWhoAmIProcedure,
 		svc.WhoAmI,
 		connect.WithSchema(authServiceMethods.ByName("WhoAmI")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceCreateLoginLinkHandler := connect.NewUnaryHandler(
+	authServiceCreateLoginLinkHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceCreateLoginLinkProcedure,
 		svc.CreateLoginLink,
 		connect.WithSchema(authServiceMethods.ByName("CreateLoginLink")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceCreateApiTokenHandler := connect.NewUnaryHandler(
+	authServiceCreateApiTokenHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceCreateApiTokenProcedure,
 		svc.CreateApiToken,
 		connect.WithSchema(authServiceMethods.ByName("CreateApiToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceListCredentialsHandler := connect.NewUnaryHandler(
+	authServiceListCredentialsHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceListCredentialsProcedure,
 		svc.ListCredentials,
 		connect.WithSchema(authServiceMethods.ByName("ListCredentials")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceRemoveCredentialHandler := connect.NewUnaryHandler(
+	authServiceRemoveCredentialHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceRemoveCredentialProcedure,
 		svc.RemoveCredential,
 		connect.WithSchema(authServiceMethods.ByName("RemoveCredential")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceSetPasswordHandler := connect.NewUnaryHandler(
+	authServiceSetPasswordHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceSetPasswordProcedure,
 		svc.SetPassword,
 		connect.WithSchema(authServiceMethods.ByName("SetPassword")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceBeginTotpHandler := connect.NewUnaryHandler(
+	authServiceBeginTotpHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceBeginTotpProcedure,
 		svc.BeginTotp,
 		connect.WithSchema(authServiceMethods.ByName("BeginTotp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	authServiceSetTotpHandler := connect.NewUnaryHandler(
+	authServiceSetTotpHandler := connect.NewUnaryHandlerSimple(
 		AuthServiceSetTotpProcedure,
 		svc.SetTotp,
 		connect.WithSchema(authServiceMethods.ByName("SetTotp")),
@@ -418,54 +470,54 @@ func NewAuthServiceHandler(svc AuthServiceHandler, opts ...connect.HandlerOption
 // UnimplementedAuthServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedAuthServiceHandler struct{}
 
-func (UnimplementedAuthServiceHandler) GetLoginOptions(context.Context, *connect.Request[v1.GetLoginOptionsRequest]) (*connect.Response[v1.GetLoginOptionsResponse], error) {
+func (UnimplementedAuthServiceHandler) GetLoginOptions(context.Context, *v1.GetLoginOptionsRequest) (*v1.GetLoginOptionsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.GetLoginOptions is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) Login(context.Context, *connect.Request[v1.LoginRequest]) (*connect.Response[v1.LoginResponse], error) {
+func (UnimplementedAuthServiceHandler) Login(context.Context, *v1.LoginRequest) (*v1.LoginResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.Login is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) BeginOidcLogin(context.Context, *connect.Request[v1.BeginOidcLoginRequest]) (*connect.Response[v1.BeginOidcLoginResponse], error) {
+func (UnimplementedAuthServiceHandler) BeginOidcLogin(context.Context, *v1.BeginOidcLoginRequest) (*v1.BeginOidcLoginResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.BeginOidcLogin is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) BeginDeviceLogin(context.Context, *connect.Request[v1.BeginDeviceLoginRequest]) (*connect.Response[v1.BeginDeviceLoginResponse], error) {
+func (UnimplementedAuthServiceHandler) BeginDeviceLogin(context.Context, *v1.BeginDeviceLoginRequest) (*v1.BeginDeviceLoginResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.BeginDeviceLogin is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) Logout(context.Context, *connect.Request[v1.LogoutRequest]) (*connect.Response[v1.LogoutResponse], error) {
+func (UnimplementedAuthServiceHandler) Logout(context.Context, *v1.LogoutRequest) (*v1.LogoutResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.Logout is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) WhoAmI(context.Context, *connect.Request[v1.WhoAmIRequest]) (*connect.Response[v1.WhoAmIResponse], error) {
+func (UnimplementedAuthServiceHandler) WhoAmI(context.Context, *v1.WhoAmIRequest) (*v1.WhoAmIResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.WhoAmI is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) CreateLoginLink(context.Context, *connect.Request[v1.CreateLoginLinkRequest]) (*connect.Response[v1.CreateLoginLinkResponse], error) {
+func (UnimplementedAuthServiceHandler) CreateLoginLink(context.Context, *v1.CreateLoginLinkRequest) (*v1.CreateLoginLinkResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.CreateLoginLink is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) CreateApiToken(context.Context, *connect.Request[v1.CreateApiTokenRequest]) (*connect.Response[v1.CreateApiTokenResponse], error) {
+func (UnimplementedAuthServiceHandler) CreateApiToken(context.Context, *v1.CreateApiTokenRequest) (*v1.CreateApiTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.CreateApiToken is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) ListCredentials(context.Context, *connect.Request[v1.ListCredentialsRequest]) (*connect.Response[v1.ListCredentialsResponse], error) {
+func (UnimplementedAuthServiceHandler) ListCredentials(context.Context, *v1.ListCredentialsRequest) (*v1.ListCredentialsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.ListCredentials is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) RemoveCredential(context.Context, *connect.Request[v1.RemoveCredentialRequest]) (*connect.Response[v1.RemoveCredentialResponse], error) {
+func (UnimplementedAuthServiceHandler) RemoveCredential(context.Context, *v1.RemoveCredentialRequest) (*v1.RemoveCredentialResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.RemoveCredential is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) SetPassword(context.Context, *connect.Request[v1.SetPasswordRequest]) (*connect.Response[v1.SetPasswordResponse], error) {
+func (UnimplementedAuthServiceHandler) SetPassword(context.Context, *v1.SetPasswordRequest) (*v1.SetPasswordResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.SetPassword is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) BeginTotp(context.Context, *connect.Request[v1.BeginTotpRequest]) (*connect.Response[v1.BeginTotpResponse], error) {
+func (UnimplementedAuthServiceHandler) BeginTotp(context.Context, *v1.BeginTotpRequest) (*v1.BeginTotpResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.BeginTotp is not implemented"))
 }
 
-func (UnimplementedAuthServiceHandler) SetTotp(context.Context, *connect.Request[v1.SetTotpRequest]) (*connect.Response[v1.SetTotpResponse], error) {
+func (UnimplementedAuthServiceHandler) SetTotp(context.Context, *v1.SetTotpRequest) (*v1.SetTotpResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AuthService.SetTotp is not implemented"))
 }

@@ -129,64 +129,64 @@ const (
 // BackupServiceClient is a client for the argon.v1.BackupService service.
 type BackupServiceClient interface {
 	// Returns a new recovery key. The cluster does not store it until a target uses it.
-	GenerateBackupKey(context.Context, *connect.Request[v1.GenerateBackupKeyRequest]) (*connect.Response[v1.GenerateBackupKeyResponse], error)
+	GenerateBackupKey(context.Context, *v1.GenerateBackupKeyRequest) (*v1.GenerateBackupKeyResponse, error)
 	// Adds a target. It opens the repository, or creates one if the location has none.
-	CreateBackupTarget(context.Context, *connect.Request[v1.CreateBackupTargetRequest]) (*connect.Response[v1.CreateBackupTargetResponse], error)
+	CreateBackupTarget(context.Context, *v1.CreateBackupTargetRequest) (*v1.CreateBackupTargetResponse, error)
 	// Lists the targets that the caller may use. Only a cluster admin sees their locations.
-	ListBackupTargets(context.Context, *connect.Request[v1.ListBackupTargetsRequest]) (*connect.Response[v1.ListBackupTargetsResponse], error)
-	GetBackupTarget(context.Context, *connect.Request[v1.GetBackupTargetRequest]) (*connect.Response[v1.GetBackupTargetResponse], error)
+	ListBackupTargets(context.Context, *v1.ListBackupTargetsRequest) (*v1.ListBackupTargetsResponse, error)
+	GetBackupTarget(context.Context, *v1.GetBackupTargetRequest) (*v1.GetBackupTargetResponse, error)
 	// Changes a target. A new location must hold a repository with the same key.
-	SetBackupTarget(context.Context, *connect.Request[v1.SetBackupTargetRequest]) (*connect.Response[v1.SetBackupTargetResponse], error)
+	SetBackupTarget(context.Context, *v1.SetBackupTargetRequest) (*v1.SetBackupTargetResponse, error)
 	// Removes a target and the cluster's copy of its key. The repository is left unchanged.
-	RemoveBackupTarget(context.Context, *connect.Request[v1.RemoveBackupTargetRequest]) (*connect.Response[v1.RemoveBackupTargetResponse], error)
-	CreateBackupPolicy(context.Context, *connect.Request[v1.CreateBackupPolicyRequest]) (*connect.Response[v1.CreateBackupPolicyResponse], error)
-	ListBackupPolicies(context.Context, *connect.Request[v1.ListBackupPoliciesRequest]) (*connect.Response[v1.ListBackupPoliciesResponse], error)
-	GetBackupPolicy(context.Context, *connect.Request[v1.GetBackupPolicyRequest]) (*connect.Response[v1.GetBackupPolicyResponse], error)
-	SetBackupPolicy(context.Context, *connect.Request[v1.SetBackupPolicyRequest]) (*connect.Response[v1.SetBackupPolicyResponse], error)
+	RemoveBackupTarget(context.Context, *v1.RemoveBackupTargetRequest) (*v1.RemoveBackupTargetResponse, error)
+	CreateBackupPolicy(context.Context, *v1.CreateBackupPolicyRequest) (*v1.CreateBackupPolicyResponse, error)
+	ListBackupPolicies(context.Context, *v1.ListBackupPoliciesRequest) (*v1.ListBackupPoliciesResponse, error)
+	GetBackupPolicy(context.Context, *v1.GetBackupPolicyRequest) (*v1.GetBackupPolicyResponse, error)
+	SetBackupPolicy(context.Context, *v1.SetBackupPolicyRequest) (*v1.SetBackupPolicyResponse, error)
 	// Removes a policy. Its backups are kept.
-	RemoveBackupPolicy(context.Context, *connect.Request[v1.RemoveBackupPolicyRequest]) (*connect.Response[v1.RemoveBackupPolicyResponse], error)
+	RemoveBackupPolicy(context.Context, *v1.RemoveBackupPolicyRequest) (*v1.RemoveBackupPolicyResponse, error)
 	// Starts a policy's backups now.
-	RunBackupPolicy(context.Context, *connect.Request[v1.RunBackupPolicyRequest]) (*connect.Response[v1.RunBackupPolicyResponse], error)
+	RunBackupPolicy(context.Context, *v1.RunBackupPolicyRequest) (*v1.RunBackupPolicyResponse, error)
 	// Starts a job that backs up one subject.
-	CreateBackup(context.Context, *connect.Request[v1.CreateBackupRequest]) (*connect.Response[v1.CreateBackupResponse], error)
+	CreateBackup(context.Context, *v1.CreateBackupRequest) (*v1.CreateBackupResponse, error)
 	// Lists backups from the repositories, oldest first. A cluster admin who names no project gets the
 	// backups of all projects.
-	ListBackups(context.Context, *connect.Request[v1.ListBackupsRequest]) (*connect.Response[v1.ListBackupsResponse], error)
-	GetBackup(context.Context, *connect.Request[v1.GetBackupRequest]) (*connect.Response[v1.GetBackupResponse], error)
+	ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error)
+	GetBackup(context.Context, *v1.GetBackupRequest) (*v1.GetBackupResponse, error)
 	// Removes a backup. The next prune frees its space. Only a cluster admin may remove a policy's
 	// backup.
-	RemoveBackup(context.Context, *connect.Request[v1.RemoveBackupRequest]) (*connect.Response[v1.RemoveBackupResponse], error)
+	RemoveBackup(context.Context, *v1.RemoveBackupRequest) (*v1.RemoveBackupResponse, error)
 	// Starts a job that restores a backup into the named project. If the caller names none, the job
 	// uses the backup's project.
-	RestoreBackup(context.Context, *connect.Request[v1.RestoreBackupRequest]) (*connect.Response[v1.RestoreBackupResponse], error)
+	RestoreBackup(context.Context, *v1.RestoreBackupRequest) (*v1.RestoreBackupResponse, error)
 	// Starts a job that downloads and checks every chunk of one backup, or of a whole target.
-	VerifyBackups(context.Context, *connect.Request[v1.VerifyBackupsRequest]) (*connect.Response[v1.VerifyBackupsResponse], error)
+	VerifyBackups(context.Context, *v1.VerifyBackupsRequest) (*v1.VerifyBackupsResponse, error)
 	// Starts a job that applies the policies' retention rules and deletes unused chunks.
-	PruneBackups(context.Context, *connect.Request[v1.PruneBackupsRequest]) (*connect.Response[v1.PruneBackupsResponse], error)
+	PruneBackups(context.Context, *v1.PruneBackupsRequest) (*v1.PruneBackupsResponse, error)
 	// Starts a job that restores the configuration and the latest backup of everything that a policy
 	// covered.
-	RecoverBackups(context.Context, *connect.Request[v1.RecoverBackupsRequest]) (*connect.Response[v1.RecoverBackupsResponse], error)
+	RecoverBackups(context.Context, *v1.RecoverBackupsRequest) (*v1.RecoverBackupsResponse, error)
 	// Lists a directory in a backup. The file system is parsed in user space, and never by the host's
 	// kernel.
-	ListBackupFiles(context.Context, *connect.Request[v1.ListBackupFilesRequest]) (*connect.Response[v1.ListBackupFilesResponse], error)
+	ListBackupFiles(context.Context, *v1.ListBackupFilesRequest) (*v1.ListBackupFilesResponse, error)
 	// Streams a file from a backup. A directory is sent as a tar archive.
-	ExtractBackupFile(context.Context, *connect.Request[v1.ExtractBackupFileRequest]) (*connect.ServerStreamForClient[v1.ExtractBackupFileResponse], error)
+	ExtractBackupFile(context.Context, *v1.ExtractBackupFileRequest) (*connect.ServerStreamForClient[v1.ExtractBackupFileResponse], error)
 	// Lists the jobs that the caller may read, oldest first.
-	ListBackupJobs(context.Context, *connect.Request[v1.ListBackupJobsRequest]) (*connect.Response[v1.ListBackupJobsResponse], error)
-	GetBackupJob(context.Context, *connect.Request[v1.GetBackupJobRequest]) (*connect.Response[v1.GetBackupJobResponse], error)
+	ListBackupJobs(context.Context, *v1.ListBackupJobsRequest) (*v1.ListBackupJobsResponse, error)
+	GetBackupJob(context.Context, *v1.GetBackupJobRequest) (*v1.GetBackupJobResponse, error)
 	// Sends a job whenever it changes.
-	WatchBackupJob(context.Context, *connect.Request[v1.WatchBackupJobRequest]) (*connect.ServerStreamForClient[v1.WatchBackupJobResponse], error)
+	WatchBackupJob(context.Context, *v1.WatchBackupJobRequest) (*connect.ServerStreamForClient[v1.WatchBackupJobResponse], error)
 	// Cancels a job. Subjects that it has already restored are kept.
-	CancelBackupJob(context.Context, *connect.Request[v1.CancelBackupJobRequest]) (*connect.Response[v1.CancelBackupJobResponse], error)
+	CancelBackupJob(context.Context, *v1.CancelBackupJobRequest) (*v1.CancelBackupJobResponse, error)
 	// Reports which chunks of a snapshot on this server have data or have changed.
-	MapSnapshot(context.Context, *connect.Request[v1.MapSnapshotRequest]) (*connect.Response[v1.MapSnapshotResponse], error)
+	MapSnapshot(context.Context, *v1.MapSnapshotRequest) (*v1.MapSnapshotResponse, error)
 	// Reads one chunk of a snapshot on this server.
-	ReadSnapshot(context.Context, *connect.Request[v1.ReadSnapshotRequest]) (*connect.Response[v1.ReadSnapshotResponse], error)
+	ReadSnapshot(context.Context, *v1.ReadSnapshotRequest) (*v1.ReadSnapshotResponse, error)
 	// Reports which chunks have data in the backup from which a volume is being restored.
-	MapRestore(context.Context, *connect.Request[v1.MapRestoreRequest]) (*connect.Response[v1.MapRestoreResponse], error)
+	MapRestore(context.Context, *v1.MapRestoreRequest) (*v1.MapRestoreResponse, error)
 	// Reads one chunk of the backup from which a volume is being restored, for a primary that has no
 	// access to the target.
-	ReadRestore(context.Context, *connect.Request[v1.ReadRestoreRequest]) (*connect.Response[v1.ReadRestoreResponse], error)
+	ReadRestore(context.Context, *v1.ReadRestoreRequest) (*v1.ReadRestoreResponse, error)
 }
 
 // NewBackupServiceClient constructs a client for the argon.v1.BackupService service. By default, it
@@ -418,216 +418,328 @@ type backupServiceClient struct {
 }
 
 // GenerateBackupKey calls argon.v1.BackupService.GenerateBackupKey.
-func (c *backupServiceClient) GenerateBackupKey(ctx context.Context, req *connect.Request[v1.GenerateBackupKeyRequest]) (*connect.Response[v1.GenerateBackupKeyResponse], error) {
-	return c.generateBackupKey.CallUnary(ctx, req)
+func (c *backupServiceClient) GenerateBackupKey(ctx context.Context, req *v1.GenerateBackupKeyRequest) (*v1.GenerateBackupKeyResponse, error) {
+	response, err := c.generateBackupKey.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateBackupTarget calls argon.v1.BackupService.CreateBackupTarget.
-func (c *backupServiceClient) CreateBackupTarget(ctx context.Context, req *connect.Request[v1.CreateBackupTargetRequest]) (*connect.Response[v1.CreateBackupTargetResponse], error) {
-	return c.createBackupTarget.CallUnary(ctx, req)
+func (c *backupServiceClient) CreateBackupTarget(ctx context.Context, req *v1.CreateBackupTargetRequest) (*v1.CreateBackupTargetResponse, error) {
+	response, err := c.createBackupTarget.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListBackupTargets calls argon.v1.BackupService.ListBackupTargets.
-func (c *backupServiceClient) ListBackupTargets(ctx context.Context, req *connect.Request[v1.ListBackupTargetsRequest]) (*connect.Response[v1.ListBackupTargetsResponse], error) {
-	return c.listBackupTargets.CallUnary(ctx, req)
+func (c *backupServiceClient) ListBackupTargets(ctx context.Context, req *v1.ListBackupTargetsRequest) (*v1.ListBackupTargetsResponse, error) {
+	response, err := c.listBackupTargets.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetBackupTarget calls argon.v1.BackupService.GetBackupTarget.
-func (c *backupServiceClient) GetBackupTarget(ctx context.Context, req *connect.Request[v1.GetBackupTargetRequest]) (*connect.Response[v1.GetBackupTargetResponse], error) {
-	return c.getBackupTarget.CallUnary(ctx, req)
+func (c *backupServiceClient) GetBackupTarget(ctx context.Context, req *v1.GetBackupTargetRequest) (*v1.GetBackupTargetResponse, error) {
+	response, err := c.getBackupTarget.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetBackupTarget calls argon.v1.BackupService.SetBackupTarget.
-func (c *backupServiceClient) SetBackupTarget(ctx context.Context, req *connect.Request[v1.SetBackupTargetRequest]) (*connect.Response[v1.SetBackupTargetResponse], error) {
-	return c.setBackupTarget.CallUnary(ctx, req)
+func (c *backupServiceClient) SetBackupTarget(ctx context.Context, req *v1.SetBackupTargetRequest) (*v1.SetBackupTargetResponse, error) {
+	response, err := c.setBackupTarget.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveBackupTarget calls argon.v1.BackupService.RemoveBackupTarget.
-func (c *backupServiceClient) RemoveBackupTarget(ctx context.Context, req *connect.Request[v1.RemoveBackupTargetRequest]) (*connect.Response[v1.RemoveBackupTargetResponse], error) {
-	return c.removeBackupTarget.CallUnary(ctx, req)
+func (c *backupServiceClient) RemoveBackupTarget(ctx context.Context, req *v1.RemoveBackupTargetRequest) (*v1.RemoveBackupTargetResponse, error) {
+	response, err := c.removeBackupTarget.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateBackupPolicy calls argon.v1.BackupService.CreateBackupPolicy.
-func (c *backupServiceClient) CreateBackupPolicy(ctx context.Context, req *connect.Request[v1.CreateBackupPolicyRequest]) (*connect.Response[v1.CreateBackupPolicyResponse], error) {
-	return c.createBackupPolicy.CallUnary(ctx, req)
+func (c *backupServiceClient) CreateBackupPolicy(ctx context.Context, req *v1.CreateBackupPolicyRequest) (*v1.CreateBackupPolicyResponse, error) {
+	response, err := c.createBackupPolicy.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListBackupPolicies calls argon.v1.BackupService.ListBackupPolicies.
-func (c *backupServiceClient) ListBackupPolicies(ctx context.Context, req *connect.Request[v1.ListBackupPoliciesRequest]) (*connect.Response[v1.ListBackupPoliciesResponse], error) {
-	return c.listBackupPolicies.CallUnary(ctx, req)
+func (c *backupServiceClient) ListBackupPolicies(ctx context.Context, req *v1.ListBackupPoliciesRequest) (*v1.ListBackupPoliciesResponse, error) {
+	response, err := c.listBackupPolicies.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetBackupPolicy calls argon.v1.BackupService.GetBackupPolicy.
-func (c *backupServiceClient) GetBackupPolicy(ctx context.Context, req *connect.Request[v1.GetBackupPolicyRequest]) (*connect.Response[v1.GetBackupPolicyResponse], error) {
-	return c.getBackupPolicy.CallUnary(ctx, req)
+func (c *backupServiceClient) GetBackupPolicy(ctx context.Context, req *v1.GetBackupPolicyRequest) (*v1.GetBackupPolicyResponse, error) {
+	response, err := c.getBackupPolicy.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetBackupPolicy calls argon.v1.BackupService.SetBackupPolicy.
-func (c *backupServiceClient) SetBackupPolicy(ctx context.Context, req *connect.Request[v1.SetBackupPolicyRequest]) (*connect.Response[v1.SetBackupPolicyResponse], error) {
-	return c.setBackupPolicy.CallUnary(ctx, req)
+func (c *backupServiceClient) SetBackupPolicy(ctx context.Context, req *v1.SetBackupPolicyRequest) (*v1.SetBackupPolicyResponse, error) {
+	response, err := c.setBackupPolicy.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveBackupPolicy calls argon.v1.BackupService.RemoveBackupPolicy.
-func (c *backupServiceClient) RemoveBackupPolicy(ctx context.Context, req *connect.Request[v1.RemoveBackupPolicyRequest]) (*connect.Response[v1.RemoveBackupPolicyResponse], error) {
-	return c.removeBackupPolicy.CallUnary(ctx, req)
+func (c *backupServiceClient) RemoveBackupPolicy(ctx context.Context, req *v1.RemoveBackupPolicyRequest) (*v1.RemoveBackupPolicyResponse, error) {
+	response, err := c.removeBackupPolicy.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RunBackupPolicy calls argon.v1.BackupService.RunBackupPolicy.
-func (c *backupServiceClient) RunBackupPolicy(ctx context.Context, req *connect.Request[v1.RunBackupPolicyRequest]) (*connect.Response[v1.RunBackupPolicyResponse], error) {
-	return c.runBackupPolicy.CallUnary(ctx, req)
+func (c *backupServiceClient) RunBackupPolicy(ctx context.Context, req *v1.RunBackupPolicyRequest) (*v1.RunBackupPolicyResponse, error) {
+	response, err := c.runBackupPolicy.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateBackup calls argon.v1.BackupService.CreateBackup.
-func (c *backupServiceClient) CreateBackup(ctx context.Context, req *connect.Request[v1.CreateBackupRequest]) (*connect.Response[v1.CreateBackupResponse], error) {
-	return c.createBackup.CallUnary(ctx, req)
+func (c *backupServiceClient) CreateBackup(ctx context.Context, req *v1.CreateBackupRequest) (*v1.CreateBackupResponse, error) {
+	response, err := c.createBackup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListBackups calls argon.v1.BackupService.ListBackups.
-func (c *backupServiceClient) ListBackups(ctx context.Context, req *connect.Request[v1.ListBackupsRequest]) (*connect.Response[v1.ListBackupsResponse], error) {
-	return c.listBackups.CallUnary(ctx, req)
+func (c *backupServiceClient) ListBackups(ctx context.Context, req *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error) {
+	response, err := c.listBackups.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetBackup calls argon.v1.BackupService.GetBackup.
-func (c *backupServiceClient) GetBackup(ctx context.Context, req *connect.Request[v1.GetBackupRequest]) (*connect.Response[v1.GetBackupResponse], error) {
-	return c.getBackup.CallUnary(ctx, req)
+func (c *backupServiceClient) GetBackup(ctx context.Context, req *v1.GetBackupRequest) (*v1.GetBackupResponse, error) {
+	response, err := c.getBackup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveBackup calls argon.v1.BackupService.RemoveBackup.
-func (c *backupServiceClient) RemoveBackup(ctx context.Context, req *connect.Request[v1.RemoveBackupRequest]) (*connect.Response[v1.RemoveBackupResponse], error) {
-	return c.removeBackup.CallUnary(ctx, req)
+func (c *backupServiceClient) RemoveBackup(ctx context.Context, req *v1.RemoveBackupRequest) (*v1.RemoveBackupResponse, error) {
+	response, err := c.removeBackup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RestoreBackup calls argon.v1.BackupService.RestoreBackup.
-func (c *backupServiceClient) RestoreBackup(ctx context.Context, req *connect.Request[v1.RestoreBackupRequest]) (*connect.Response[v1.RestoreBackupResponse], error) {
-	return c.restoreBackup.CallUnary(ctx, req)
+func (c *backupServiceClient) RestoreBackup(ctx context.Context, req *v1.RestoreBackupRequest) (*v1.RestoreBackupResponse, error) {
+	response, err := c.restoreBackup.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // VerifyBackups calls argon.v1.BackupService.VerifyBackups.
-func (c *backupServiceClient) VerifyBackups(ctx context.Context, req *connect.Request[v1.VerifyBackupsRequest]) (*connect.Response[v1.VerifyBackupsResponse], error) {
-	return c.verifyBackups.CallUnary(ctx, req)
+func (c *backupServiceClient) VerifyBackups(ctx context.Context, req *v1.VerifyBackupsRequest) (*v1.VerifyBackupsResponse, error) {
+	response, err := c.verifyBackups.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PruneBackups calls argon.v1.BackupService.PruneBackups.
-func (c *backupServiceClient) PruneBackups(ctx context.Context, req *connect.Request[v1.PruneBackupsRequest]) (*connect.Response[v1.PruneBackupsResponse], error) {
-	return c.pruneBackups.CallUnary(ctx, req)
+func (c *backupServiceClient) PruneBackups(ctx context.Context, req *v1.PruneBackupsRequest) (*v1.PruneBackupsResponse, error) {
+	response, err := c.pruneBackups.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RecoverBackups calls argon.v1.BackupService.RecoverBackups.
-func (c *backupServiceClient) RecoverBackups(ctx context.Context, req *connect.Request[v1.RecoverBackupsRequest]) (*connect.Response[v1.RecoverBackupsResponse], error) {
-	return c.recoverBackups.CallUnary(ctx, req)
+func (c *backupServiceClient) RecoverBackups(ctx context.Context, req *v1.RecoverBackupsRequest) (*v1.RecoverBackupsResponse, error) {
+	response, err := c.recoverBackups.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListBackupFiles calls argon.v1.BackupService.ListBackupFiles.
-func (c *backupServiceClient) ListBackupFiles(ctx context.Context, req *connect.Request[v1.ListBackupFilesRequest]) (*connect.Response[v1.ListBackupFilesResponse], error) {
-	return c.listBackupFiles.CallUnary(ctx, req)
+func (c *backupServiceClient) ListBackupFiles(ctx context.Context, req *v1.ListBackupFilesRequest) (*v1.ListBackupFilesResponse, error) {
+	response, err := c.listBackupFiles.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ExtractBackupFile calls argon.v1.BackupService.ExtractBackupFile.
-func (c *backupServiceClient) ExtractBackupFile(ctx context.Context, req *connect.Request[v1.ExtractBackupFileRequest]) (*connect.ServerStreamForClient[v1.ExtractBackupFileResponse], error) {
-	return c.extractBackupFile.CallServerStream(ctx, req)
+func (c *backupServiceClient) ExtractBackupFile(ctx context.Context, req *v1.ExtractBackupFileRequest) (*connect.ServerStreamForClient[v1.ExtractBackupFileResponse], error) {
+	return c.extractBackupFile.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ListBackupJobs calls argon.v1.BackupService.ListBackupJobs.
-func (c *backupServiceClient) ListBackupJobs(ctx context.Context, req *connect.Request[v1.ListBackupJobsRequest]) (*connect.Response[v1.ListBackupJobsResponse], error) {
-	return c.listBackupJobs.CallUnary(ctx, req)
+func (c *backupServiceClient) ListBackupJobs(ctx context.Context, req *v1.ListBackupJobsRequest) (*v1.ListBackupJobsResponse, error) {
+	response, err := c.listBackupJobs.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetBackupJob calls argon.v1.BackupService.GetBackupJob.
-func (c *backupServiceClient) GetBackupJob(ctx context.Context, req *connect.Request[v1.GetBackupJobRequest]) (*connect.Response[v1.GetBackupJobResponse], error) {
-	return c.getBackupJob.CallUnary(ctx, req)
+func (c *backupServiceClient) GetBackupJob(ctx context.Context, req *v1.GetBackupJobRequest) (*v1.GetBackupJobResponse, error) {
+	response, err := c.getBackupJob.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WatchBackupJob calls argon.v1.BackupService.WatchBackupJob.
-func (c *backupServiceClient) WatchBackupJob(ctx context.Context, req *connect.Request[v1.WatchBackupJobRequest]) (*connect.ServerStreamForClient[v1.WatchBackupJobResponse], error) {
-	return c.watchBackupJob.CallServerStream(ctx, req)
+func (c *backupServiceClient) WatchBackupJob(ctx context.Context, req *v1.WatchBackupJobRequest) (*connect.ServerStreamForClient[v1.WatchBackupJobResponse], error) {
+	return c.watchBackupJob.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // CancelBackupJob calls argon.v1.BackupService.CancelBackupJob.
-func (c *backupServiceClient) CancelBackupJob(ctx context.Context, req *connect.Request[v1.CancelBackupJobRequest]) (*connect.Response[v1.CancelBackupJobResponse], error) {
-	return c.cancelBackupJob.CallUnary(ctx, req)
+func (c *backupServiceClient) CancelBackupJob(ctx context.Context, req *v1.CancelBackupJobRequest) (*v1.CancelBackupJobResponse, error) {
+	response, err := c.cancelBackupJob.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // MapSnapshot calls argon.v1.BackupService.MapSnapshot.
-func (c *backupServiceClient) MapSnapshot(ctx context.Context, req *connect.Request[v1.MapSnapshotRequest]) (*connect.Response[v1.MapSnapshotResponse], error) {
-	return c.mapSnapshot.CallUnary(ctx, req)
+func (c *backupServiceClient) MapSnapshot(ctx context.Context, req *v1.MapSnapshotRequest) (*v1.MapSnapshotResponse, error) {
+	response, err := c.mapSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReadSnapshot calls argon.v1.BackupService.ReadSnapshot.
-func (c *backupServiceClient) ReadSnapshot(ctx context.Context, req *connect.Request[v1.ReadSnapshotRequest]) (*connect.Response[v1.ReadSnapshotResponse], error) {
-	return c.readSnapshot.CallUnary(ctx, req)
+func (c *backupServiceClient) ReadSnapshot(ctx context.Context, req *v1.ReadSnapshotRequest) (*v1.ReadSnapshotResponse, error) {
+	response, err := c.readSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // MapRestore calls argon.v1.BackupService.MapRestore.
-func (c *backupServiceClient) MapRestore(ctx context.Context, req *connect.Request[v1.MapRestoreRequest]) (*connect.Response[v1.MapRestoreResponse], error) {
-	return c.mapRestore.CallUnary(ctx, req)
+func (c *backupServiceClient) MapRestore(ctx context.Context, req *v1.MapRestoreRequest) (*v1.MapRestoreResponse, error) {
+	response, err := c.mapRestore.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReadRestore calls argon.v1.BackupService.ReadRestore.
-func (c *backupServiceClient) ReadRestore(ctx context.Context, req *connect.Request[v1.ReadRestoreRequest]) (*connect.Response[v1.ReadRestoreResponse], error) {
-	return c.readRestore.CallUnary(ctx, req)
+func (c *backupServiceClient) ReadRestore(ctx context.Context, req *v1.ReadRestoreRequest) (*v1.ReadRestoreResponse, error) {
+	response, err := c.readRestore.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // BackupServiceHandler is an implementation of the argon.v1.BackupService service.
 type BackupServiceHandler interface {
 	// Returns a new recovery key. The cluster does not store it until a target uses it.
-	GenerateBackupKey(context.Context, *connect.Request[v1.GenerateBackupKeyRequest]) (*connect.Response[v1.GenerateBackupKeyResponse], error)
+	GenerateBackupKey(context.Context, *v1.GenerateBackupKeyRequest) (*v1.GenerateBackupKeyResponse, error)
 	// Adds a target. It opens the repository, or creates one if the location has none.
-	CreateBackupTarget(context.Context, *connect.Request[v1.CreateBackupTargetRequest]) (*connect.Response[v1.CreateBackupTargetResponse], error)
+	CreateBackupTarget(context.Context, *v1.CreateBackupTargetRequest) (*v1.CreateBackupTargetResponse, error)
 	// Lists the targets that the caller may use. Only a cluster admin sees their locations.
-	ListBackupTargets(context.Context, *connect.Request[v1.ListBackupTargetsRequest]) (*connect.Response[v1.ListBackupTargetsResponse], error)
-	GetBackupTarget(context.Context, *connect.Request[v1.GetBackupTargetRequest]) (*connect.Response[v1.GetBackupTargetResponse], error)
+	ListBackupTargets(context.Context, *v1.ListBackupTargetsRequest) (*v1.ListBackupTargetsResponse, error)
+	GetBackupTarget(context.Context, *v1.GetBackupTargetRequest) (*v1.GetBackupTargetResponse, error)
 	// Changes a target. A new location must hold a repository with the same key.
-	SetBackupTarget(context.Context, *connect.Request[v1.SetBackupTargetRequest]) (*connect.Response[v1.SetBackupTargetResponse], error)
+	SetBackupTarget(context.Context, *v1.SetBackupTargetRequest) (*v1.SetBackupTargetResponse, error)
 	// Removes a target and the cluster's copy of its key. The repository is left unchanged.
-	RemoveBackupTarget(context.Context, *connect.Request[v1.RemoveBackupTargetRequest]) (*connect.Response[v1.RemoveBackupTargetResponse], error)
-	CreateBackupPolicy(context.Context, *connect.Request[v1.CreateBackupPolicyRequest]) (*connect.Response[v1.CreateBackupPolicyResponse], error)
-	ListBackupPolicies(context.Context, *connect.Request[v1.ListBackupPoliciesRequest]) (*connect.Response[v1.ListBackupPoliciesResponse], error)
-	GetBackupPolicy(context.Context, *connect.Request[v1.GetBackupPolicyRequest]) (*connect.Response[v1.GetBackupPolicyResponse], error)
-	SetBackupPolicy(context.Context, *connect.Request[v1.SetBackupPolicyRequest]) (*connect.Response[v1.SetBackupPolicyResponse], error)
+	RemoveBackupTarget(context.Context, *v1.RemoveBackupTargetRequest) (*v1.RemoveBackupTargetResponse, error)
+	CreateBackupPolicy(context.Context, *v1.CreateBackupPolicyRequest) (*v1.CreateBackupPolicyResponse, error)
+	ListBackupPolicies(context.Context, *v1.ListBackupPoliciesRequest) (*v1.ListBackupPoliciesResponse, error)
+	GetBackupPolicy(context.Context, *v1.GetBackupPolicyRequest) (*v1.GetBackupPolicyResponse, error)
+	SetBackupPolicy(context.Context, *v1.SetBackupPolicyRequest) (*v1.SetBackupPolicyResponse, error)
 	// Removes a policy. Its backups are kept.
-	RemoveBackupPolicy(context.Context, *connect.Request[v1.RemoveBackupPolicyRequest]) (*connect.Response[v1.RemoveBackupPolicyResponse], error)
+	RemoveBackupPolicy(context.Context, *v1.RemoveBackupPolicyRequest) (*v1.RemoveBackupPolicyResponse, error)
 	// Starts a policy's backups now.
-	RunBackupPolicy(context.Context, *connect.Request[v1.RunBackupPolicyRequest]) (*connect.Response[v1.RunBackupPolicyResponse], error)
+	RunBackupPolicy(context.Context, *v1.RunBackupPolicyRequest) (*v1.RunBackupPolicyResponse, error)
 	// Starts a job that backs up one subject.
-	CreateBackup(context.Context, *connect.Request[v1.CreateBackupRequest]) (*connect.Response[v1.CreateBackupResponse], error)
+	CreateBackup(context.Context, *v1.CreateBackupRequest) (*v1.CreateBackupResponse, error)
 	// Lists backups from the repositories, oldest first. A cluster admin who names no project gets the
 	// backups of all projects.
-	ListBackups(context.Context, *connect.Request[v1.ListBackupsRequest]) (*connect.Response[v1.ListBackupsResponse], error)
-	GetBackup(context.Context, *connect.Request[v1.GetBackupRequest]) (*connect.Response[v1.GetBackupResponse], error)
+	ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error)
+	GetBackup(context.Context, *v1.GetBackupRequest) (*v1.GetBackupResponse, error)
 	// Removes a backup. The next prune frees its space. Only a cluster admin may remove a policy's
 	// backup.
-	RemoveBackup(context.Context, *connect.Request[v1.RemoveBackupRequest]) (*connect.Response[v1.RemoveBackupResponse], error)
+	RemoveBackup(context.Context, *v1.RemoveBackupRequest) (*v1.RemoveBackupResponse, error)
 	// Starts a job that restores a backup into the named project. If the caller names none, the job
 	// uses the backup's project.
-	RestoreBackup(context.Context, *connect.Request[v1.RestoreBackupRequest]) (*connect.Response[v1.RestoreBackupResponse], error)
+	RestoreBackup(context.Context, *v1.RestoreBackupRequest) (*v1.RestoreBackupResponse, error)
 	// Starts a job that downloads and checks every chunk of one backup, or of a whole target.
-	VerifyBackups(context.Context, *connect.Request[v1.VerifyBackupsRequest]) (*connect.Response[v1.VerifyBackupsResponse], error)
+	VerifyBackups(context.Context, *v1.VerifyBackupsRequest) (*v1.VerifyBackupsResponse, error)
 	// Starts a job that applies the policies' retention rules and deletes unused chunks.
-	PruneBackups(context.Context, *connect.Request[v1.PruneBackupsRequest]) (*connect.Response[v1.PruneBackupsResponse], error)
+	PruneBackups(context.Context, *v1.PruneBackupsRequest) (*v1.PruneBackupsResponse, error)
 	// Starts a job that restores the configuration and the latest backup of everything that a policy
 	// covered.
-	RecoverBackups(context.Context, *connect.Request[v1.RecoverBackupsRequest]) (*connect.Response[v1.RecoverBackupsResponse], error)
+	RecoverBackups(context.Context, *v1.RecoverBackupsRequest) (*v1.RecoverBackupsResponse, error)
 	// Lists a directory in a backup. The file system is parsed in user space, and never by the host's
 	// kernel.
-	ListBackupFiles(context.Context, *connect.Request[v1.ListBackupFilesRequest]) (*connect.Response[v1.ListBackupFilesResponse], error)
+	ListBackupFiles(context.Context, *v1.ListBackupFilesRequest) (*v1.ListBackupFilesResponse, error)
 	// Streams a file from a backup. A directory is sent as a tar archive.
-	ExtractBackupFile(context.Context, *connect.Request[v1.ExtractBackupFileRequest], *connect.ServerStream[v1.ExtractBackupFileResponse]) error
+	ExtractBackupFile(context.Context, *v1.ExtractBackupFileRequest, *connect.ServerStream[v1.ExtractBackupFileResponse]) error
 	// Lists the jobs that the caller may read, oldest first.
-	ListBackupJobs(context.Context, *connect.Request[v1.ListBackupJobsRequest]) (*connect.Response[v1.ListBackupJobsResponse], error)
-	GetBackupJob(context.Context, *connect.Request[v1.GetBackupJobRequest]) (*connect.Response[v1.GetBackupJobResponse], error)
+	ListBackupJobs(context.Context, *v1.ListBackupJobsRequest) (*v1.ListBackupJobsResponse, error)
+	GetBackupJob(context.Context, *v1.GetBackupJobRequest) (*v1.GetBackupJobResponse, error)
 	// Sends a job whenever it changes.
-	WatchBackupJob(context.Context, *connect.Request[v1.WatchBackupJobRequest], *connect.ServerStream[v1.WatchBackupJobResponse]) error
+	WatchBackupJob(context.Context, *v1.WatchBackupJobRequest, *connect.ServerStream[v1.WatchBackupJobResponse]) error
 	// Cancels a job. Subjects that it has already restored are kept.
-	CancelBackupJob(context.Context, *connect.Request[v1.CancelBackupJobRequest]) (*connect.Response[v1.CancelBackupJobResponse], error)
+	CancelBackupJob(context.Context, *v1.CancelBackupJobRequest) (*v1.CancelBackupJobResponse, error)
 	// Reports which chunks of a snapshot on this server have data or have changed.
-	MapSnapshot(context.Context, *connect.Request[v1.MapSnapshotRequest]) (*connect.Response[v1.MapSnapshotResponse], error)
+	MapSnapshot(context.Context, *v1.MapSnapshotRequest) (*v1.MapSnapshotResponse, error)
 	// Reads one chunk of a snapshot on this server.
-	ReadSnapshot(context.Context, *connect.Request[v1.ReadSnapshotRequest]) (*connect.Response[v1.ReadSnapshotResponse], error)
+	ReadSnapshot(context.Context, *v1.ReadSnapshotRequest) (*v1.ReadSnapshotResponse, error)
 	// Reports which chunks have data in the backup from which a volume is being restored.
-	MapRestore(context.Context, *connect.Request[v1.MapRestoreRequest]) (*connect.Response[v1.MapRestoreResponse], error)
+	MapRestore(context.Context, *v1.MapRestoreRequest) (*v1.MapRestoreResponse, error)
 	// Reads one chunk of the backup from which a volume is being restored, for a primary that has no
 	// access to the target.
-	ReadRestore(context.Context, *connect.Request[v1.ReadRestoreRequest]) (*connect.Response[v1.ReadRestoreResponse], error)
+	ReadRestore(context.Context, *v1.ReadRestoreRequest) (*v1.ReadRestoreResponse, error)
 }
 
 // NewBackupServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -637,181 +749,181 @@ type BackupServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	backupServiceMethods := v1.File_argon_v1_backup_service_proto.Services().ByName("BackupService").Methods()
-	backupServiceGenerateBackupKeyHandler := connect.NewUnaryHandler(
+	backupServiceGenerateBackupKeyHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceGenerateBackupKeyProcedure,
 		svc.GenerateBackupKey,
 		connect.WithSchema(backupServiceMethods.ByName("GenerateBackupKey")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceCreateBackupTargetHandler := connect.NewUnaryHandler(
+	backupServiceCreateBackupTargetHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceCreateBackupTargetProcedure,
 		svc.CreateBackupTarget,
 		connect.WithSchema(backupServiceMethods.ByName("CreateBackupTarget")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceListBackupTargetsHandler := connect.NewUnaryHandler(
+	backupServiceListBackupTargetsHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceListBackupTargetsProcedure,
 		svc.ListBackupTargets,
 		connect.WithSchema(backupServiceMethods.ByName("ListBackupTargets")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceGetBackupTargetHandler := connect.NewUnaryHandler(
+	backupServiceGetBackupTargetHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceGetBackupTargetProcedure,
 		svc.GetBackupTarget,
 		connect.WithSchema(backupServiceMethods.ByName("GetBackupTarget")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceSetBackupTargetHandler := connect.NewUnaryHandler(
+	backupServiceSetBackupTargetHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceSetBackupTargetProcedure,
 		svc.SetBackupTarget,
 		connect.WithSchema(backupServiceMethods.ByName("SetBackupTarget")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceRemoveBackupTargetHandler := connect.NewUnaryHandler(
+	backupServiceRemoveBackupTargetHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceRemoveBackupTargetProcedure,
 		svc.RemoveBackupTarget,
 		connect.WithSchema(backupServiceMethods.ByName("RemoveBackupTarget")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceCreateBackupPolicyHandler := connect.NewUnaryHandler(
+	backupServiceCreateBackupPolicyHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceCreateBackupPolicyProcedure,
 		svc.CreateBackupPolicy,
 		connect.WithSchema(backupServiceMethods.ByName("CreateBackupPolicy")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceListBackupPoliciesHandler := connect.NewUnaryHandler(
+	backupServiceListBackupPoliciesHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceListBackupPoliciesProcedure,
 		svc.ListBackupPolicies,
 		connect.WithSchema(backupServiceMethods.ByName("ListBackupPolicies")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceGetBackupPolicyHandler := connect.NewUnaryHandler(
+	backupServiceGetBackupPolicyHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceGetBackupPolicyProcedure,
 		svc.GetBackupPolicy,
 		connect.WithSchema(backupServiceMethods.ByName("GetBackupPolicy")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceSetBackupPolicyHandler := connect.NewUnaryHandler(
+	backupServiceSetBackupPolicyHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceSetBackupPolicyProcedure,
 		svc.SetBackupPolicy,
 		connect.WithSchema(backupServiceMethods.ByName("SetBackupPolicy")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceRemoveBackupPolicyHandler := connect.NewUnaryHandler(
+	backupServiceRemoveBackupPolicyHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceRemoveBackupPolicyProcedure,
 		svc.RemoveBackupPolicy,
 		connect.WithSchema(backupServiceMethods.ByName("RemoveBackupPolicy")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceRunBackupPolicyHandler := connect.NewUnaryHandler(
+	backupServiceRunBackupPolicyHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceRunBackupPolicyProcedure,
 		svc.RunBackupPolicy,
 		connect.WithSchema(backupServiceMethods.ByName("RunBackupPolicy")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceCreateBackupHandler := connect.NewUnaryHandler(
+	backupServiceCreateBackupHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceCreateBackupProcedure,
 		svc.CreateBackup,
 		connect.WithSchema(backupServiceMethods.ByName("CreateBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceListBackupsHandler := connect.NewUnaryHandler(
+	backupServiceListBackupsHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceListBackupsProcedure,
 		svc.ListBackups,
 		connect.WithSchema(backupServiceMethods.ByName("ListBackups")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceGetBackupHandler := connect.NewUnaryHandler(
+	backupServiceGetBackupHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceGetBackupProcedure,
 		svc.GetBackup,
 		connect.WithSchema(backupServiceMethods.ByName("GetBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceRemoveBackupHandler := connect.NewUnaryHandler(
+	backupServiceRemoveBackupHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceRemoveBackupProcedure,
 		svc.RemoveBackup,
 		connect.WithSchema(backupServiceMethods.ByName("RemoveBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceRestoreBackupHandler := connect.NewUnaryHandler(
+	backupServiceRestoreBackupHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceRestoreBackupProcedure,
 		svc.RestoreBackup,
 		connect.WithSchema(backupServiceMethods.ByName("RestoreBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceVerifyBackupsHandler := connect.NewUnaryHandler(
+	backupServiceVerifyBackupsHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceVerifyBackupsProcedure,
 		svc.VerifyBackups,
 		connect.WithSchema(backupServiceMethods.ByName("VerifyBackups")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServicePruneBackupsHandler := connect.NewUnaryHandler(
+	backupServicePruneBackupsHandler := connect.NewUnaryHandlerSimple(
 		BackupServicePruneBackupsProcedure,
 		svc.PruneBackups,
 		connect.WithSchema(backupServiceMethods.ByName("PruneBackups")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceRecoverBackupsHandler := connect.NewUnaryHandler(
+	backupServiceRecoverBackupsHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceRecoverBackupsProcedure,
 		svc.RecoverBackups,
 		connect.WithSchema(backupServiceMethods.ByName("RecoverBackups")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceListBackupFilesHandler := connect.NewUnaryHandler(
+	backupServiceListBackupFilesHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceListBackupFilesProcedure,
 		svc.ListBackupFiles,
 		connect.WithSchema(backupServiceMethods.ByName("ListBackupFiles")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceExtractBackupFileHandler := connect.NewServerStreamHandler(
+	backupServiceExtractBackupFileHandler := connect.NewServerStreamHandlerSimple(
 		BackupServiceExtractBackupFileProcedure,
 		svc.ExtractBackupFile,
 		connect.WithSchema(backupServiceMethods.ByName("ExtractBackupFile")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceListBackupJobsHandler := connect.NewUnaryHandler(
+	backupServiceListBackupJobsHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceListBackupJobsProcedure,
 		svc.ListBackupJobs,
 		connect.WithSchema(backupServiceMethods.ByName("ListBackupJobs")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceGetBackupJobHandler := connect.NewUnaryHandler(
+	backupServiceGetBackupJobHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceGetBackupJobProcedure,
 		svc.GetBackupJob,
 		connect.WithSchema(backupServiceMethods.ByName("GetBackupJob")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceWatchBackupJobHandler := connect.NewServerStreamHandler(
+	backupServiceWatchBackupJobHandler := connect.NewServerStreamHandlerSimple(
 		BackupServiceWatchBackupJobProcedure,
 		svc.WatchBackupJob,
 		connect.WithSchema(backupServiceMethods.ByName("WatchBackupJob")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceCancelBackupJobHandler := connect.NewUnaryHandler(
+	backupServiceCancelBackupJobHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceCancelBackupJobProcedure,
 		svc.CancelBackupJob,
 		connect.WithSchema(backupServiceMethods.ByName("CancelBackupJob")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceMapSnapshotHandler := connect.NewUnaryHandler(
+	backupServiceMapSnapshotHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceMapSnapshotProcedure,
 		svc.MapSnapshot,
 		connect.WithSchema(backupServiceMethods.ByName("MapSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceReadSnapshotHandler := connect.NewUnaryHandler(
+	backupServiceReadSnapshotHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceReadSnapshotProcedure,
 		svc.ReadSnapshot,
 		connect.WithSchema(backupServiceMethods.ByName("ReadSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceMapRestoreHandler := connect.NewUnaryHandler(
+	backupServiceMapRestoreHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceMapRestoreProcedure,
 		svc.MapRestore,
 		connect.WithSchema(backupServiceMethods.ByName("MapRestore")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceReadRestoreHandler := connect.NewUnaryHandler(
+	backupServiceReadRestoreHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceReadRestoreProcedure,
 		svc.ReadRestore,
 		connect.WithSchema(backupServiceMethods.ByName("ReadRestore")),
@@ -888,122 +1000,122 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 // UnimplementedBackupServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedBackupServiceHandler struct{}
 
-func (UnimplementedBackupServiceHandler) GenerateBackupKey(context.Context, *connect.Request[v1.GenerateBackupKeyRequest]) (*connect.Response[v1.GenerateBackupKeyResponse], error) {
+func (UnimplementedBackupServiceHandler) GenerateBackupKey(context.Context, *v1.GenerateBackupKeyRequest) (*v1.GenerateBackupKeyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.GenerateBackupKey is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) CreateBackupTarget(context.Context, *connect.Request[v1.CreateBackupTargetRequest]) (*connect.Response[v1.CreateBackupTargetResponse], error) {
+func (UnimplementedBackupServiceHandler) CreateBackupTarget(context.Context, *v1.CreateBackupTargetRequest) (*v1.CreateBackupTargetResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.CreateBackupTarget is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) ListBackupTargets(context.Context, *connect.Request[v1.ListBackupTargetsRequest]) (*connect.Response[v1.ListBackupTargetsResponse], error) {
+func (UnimplementedBackupServiceHandler) ListBackupTargets(context.Context, *v1.ListBackupTargetsRequest) (*v1.ListBackupTargetsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ListBackupTargets is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) GetBackupTarget(context.Context, *connect.Request[v1.GetBackupTargetRequest]) (*connect.Response[v1.GetBackupTargetResponse], error) {
+func (UnimplementedBackupServiceHandler) GetBackupTarget(context.Context, *v1.GetBackupTargetRequest) (*v1.GetBackupTargetResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.GetBackupTarget is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) SetBackupTarget(context.Context, *connect.Request[v1.SetBackupTargetRequest]) (*connect.Response[v1.SetBackupTargetResponse], error) {
+func (UnimplementedBackupServiceHandler) SetBackupTarget(context.Context, *v1.SetBackupTargetRequest) (*v1.SetBackupTargetResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.SetBackupTarget is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) RemoveBackupTarget(context.Context, *connect.Request[v1.RemoveBackupTargetRequest]) (*connect.Response[v1.RemoveBackupTargetResponse], error) {
+func (UnimplementedBackupServiceHandler) RemoveBackupTarget(context.Context, *v1.RemoveBackupTargetRequest) (*v1.RemoveBackupTargetResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.RemoveBackupTarget is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) CreateBackupPolicy(context.Context, *connect.Request[v1.CreateBackupPolicyRequest]) (*connect.Response[v1.CreateBackupPolicyResponse], error) {
+func (UnimplementedBackupServiceHandler) CreateBackupPolicy(context.Context, *v1.CreateBackupPolicyRequest) (*v1.CreateBackupPolicyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.CreateBackupPolicy is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) ListBackupPolicies(context.Context, *connect.Request[v1.ListBackupPoliciesRequest]) (*connect.Response[v1.ListBackupPoliciesResponse], error) {
+func (UnimplementedBackupServiceHandler) ListBackupPolicies(context.Context, *v1.ListBackupPoliciesRequest) (*v1.ListBackupPoliciesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ListBackupPolicies is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) GetBackupPolicy(context.Context, *connect.Request[v1.GetBackupPolicyRequest]) (*connect.Response[v1.GetBackupPolicyResponse], error) {
+func (UnimplementedBackupServiceHandler) GetBackupPolicy(context.Context, *v1.GetBackupPolicyRequest) (*v1.GetBackupPolicyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.GetBackupPolicy is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) SetBackupPolicy(context.Context, *connect.Request[v1.SetBackupPolicyRequest]) (*connect.Response[v1.SetBackupPolicyResponse], error) {
+func (UnimplementedBackupServiceHandler) SetBackupPolicy(context.Context, *v1.SetBackupPolicyRequest) (*v1.SetBackupPolicyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.SetBackupPolicy is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) RemoveBackupPolicy(context.Context, *connect.Request[v1.RemoveBackupPolicyRequest]) (*connect.Response[v1.RemoveBackupPolicyResponse], error) {
+func (UnimplementedBackupServiceHandler) RemoveBackupPolicy(context.Context, *v1.RemoveBackupPolicyRequest) (*v1.RemoveBackupPolicyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.RemoveBackupPolicy is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) RunBackupPolicy(context.Context, *connect.Request[v1.RunBackupPolicyRequest]) (*connect.Response[v1.RunBackupPolicyResponse], error) {
+func (UnimplementedBackupServiceHandler) RunBackupPolicy(context.Context, *v1.RunBackupPolicyRequest) (*v1.RunBackupPolicyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.RunBackupPolicy is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) CreateBackup(context.Context, *connect.Request[v1.CreateBackupRequest]) (*connect.Response[v1.CreateBackupResponse], error) {
+func (UnimplementedBackupServiceHandler) CreateBackup(context.Context, *v1.CreateBackupRequest) (*v1.CreateBackupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.CreateBackup is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) ListBackups(context.Context, *connect.Request[v1.ListBackupsRequest]) (*connect.Response[v1.ListBackupsResponse], error) {
+func (UnimplementedBackupServiceHandler) ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ListBackups is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) GetBackup(context.Context, *connect.Request[v1.GetBackupRequest]) (*connect.Response[v1.GetBackupResponse], error) {
+func (UnimplementedBackupServiceHandler) GetBackup(context.Context, *v1.GetBackupRequest) (*v1.GetBackupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.GetBackup is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) RemoveBackup(context.Context, *connect.Request[v1.RemoveBackupRequest]) (*connect.Response[v1.RemoveBackupResponse], error) {
+func (UnimplementedBackupServiceHandler) RemoveBackup(context.Context, *v1.RemoveBackupRequest) (*v1.RemoveBackupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.RemoveBackup is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) RestoreBackup(context.Context, *connect.Request[v1.RestoreBackupRequest]) (*connect.Response[v1.RestoreBackupResponse], error) {
+func (UnimplementedBackupServiceHandler) RestoreBackup(context.Context, *v1.RestoreBackupRequest) (*v1.RestoreBackupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.RestoreBackup is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) VerifyBackups(context.Context, *connect.Request[v1.VerifyBackupsRequest]) (*connect.Response[v1.VerifyBackupsResponse], error) {
+func (UnimplementedBackupServiceHandler) VerifyBackups(context.Context, *v1.VerifyBackupsRequest) (*v1.VerifyBackupsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.VerifyBackups is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) PruneBackups(context.Context, *connect.Request[v1.PruneBackupsRequest]) (*connect.Response[v1.PruneBackupsResponse], error) {
+func (UnimplementedBackupServiceHandler) PruneBackups(context.Context, *v1.PruneBackupsRequest) (*v1.PruneBackupsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.PruneBackups is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) RecoverBackups(context.Context, *connect.Request[v1.RecoverBackupsRequest]) (*connect.Response[v1.RecoverBackupsResponse], error) {
+func (UnimplementedBackupServiceHandler) RecoverBackups(context.Context, *v1.RecoverBackupsRequest) (*v1.RecoverBackupsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.RecoverBackups is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) ListBackupFiles(context.Context, *connect.Request[v1.ListBackupFilesRequest]) (*connect.Response[v1.ListBackupFilesResponse], error) {
+func (UnimplementedBackupServiceHandler) ListBackupFiles(context.Context, *v1.ListBackupFilesRequest) (*v1.ListBackupFilesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ListBackupFiles is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) ExtractBackupFile(context.Context, *connect.Request[v1.ExtractBackupFileRequest], *connect.ServerStream[v1.ExtractBackupFileResponse]) error {
+func (UnimplementedBackupServiceHandler) ExtractBackupFile(context.Context, *v1.ExtractBackupFileRequest, *connect.ServerStream[v1.ExtractBackupFileResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ExtractBackupFile is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) ListBackupJobs(context.Context, *connect.Request[v1.ListBackupJobsRequest]) (*connect.Response[v1.ListBackupJobsResponse], error) {
+func (UnimplementedBackupServiceHandler) ListBackupJobs(context.Context, *v1.ListBackupJobsRequest) (*v1.ListBackupJobsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ListBackupJobs is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) GetBackupJob(context.Context, *connect.Request[v1.GetBackupJobRequest]) (*connect.Response[v1.GetBackupJobResponse], error) {
+func (UnimplementedBackupServiceHandler) GetBackupJob(context.Context, *v1.GetBackupJobRequest) (*v1.GetBackupJobResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.GetBackupJob is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) WatchBackupJob(context.Context, *connect.Request[v1.WatchBackupJobRequest], *connect.ServerStream[v1.WatchBackupJobResponse]) error {
+func (UnimplementedBackupServiceHandler) WatchBackupJob(context.Context, *v1.WatchBackupJobRequest, *connect.ServerStream[v1.WatchBackupJobResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.WatchBackupJob is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) CancelBackupJob(context.Context, *connect.Request[v1.CancelBackupJobRequest]) (*connect.Response[v1.CancelBackupJobResponse], error) {
+func (UnimplementedBackupServiceHandler) CancelBackupJob(context.Context, *v1.CancelBackupJobRequest) (*v1.CancelBackupJobResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.CancelBackupJob is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) MapSnapshot(context.Context, *connect.Request[v1.MapSnapshotRequest]) (*connect.Response[v1.MapSnapshotResponse], error) {
+func (UnimplementedBackupServiceHandler) MapSnapshot(context.Context, *v1.MapSnapshotRequest) (*v1.MapSnapshotResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.MapSnapshot is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) ReadSnapshot(context.Context, *connect.Request[v1.ReadSnapshotRequest]) (*connect.Response[v1.ReadSnapshotResponse], error) {
+func (UnimplementedBackupServiceHandler) ReadSnapshot(context.Context, *v1.ReadSnapshotRequest) (*v1.ReadSnapshotResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ReadSnapshot is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) MapRestore(context.Context, *connect.Request[v1.MapRestoreRequest]) (*connect.Response[v1.MapRestoreResponse], error) {
+func (UnimplementedBackupServiceHandler) MapRestore(context.Context, *v1.MapRestoreRequest) (*v1.MapRestoreResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.MapRestore is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) ReadRestore(context.Context, *connect.Request[v1.ReadRestoreRequest]) (*connect.Response[v1.ReadRestoreResponse], error) {
+func (UnimplementedBackupServiceHandler) ReadRestore(context.Context, *v1.ReadRestoreRequest) (*v1.ReadRestoreResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ReadRestore is not implemented"))
 }

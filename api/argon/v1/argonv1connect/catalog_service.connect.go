@@ -45,7 +45,7 @@ type CatalogServiceClient interface {
 	// Streams the catalog records that are relevant to the calling server: first their current state,
 	// then every change. Servers that cache only part of the catalog call it on servers that hold the
 	// whole catalog.
-	FollowCatalog(context.Context) *connect.BidiStreamForClient[v1.FollowCatalogRequest, v1.FollowCatalogResponse]
+	FollowCatalog(context.Context) (*connect.BidiStreamForClientSimple[v1.FollowCatalogRequest, v1.FollowCatalogResponse], error)
 }
 
 // NewCatalogServiceClient constructs a client for the argon.v1.CatalogService service. By default,
@@ -74,8 +74,8 @@ type catalogServiceClient struct {
 }
 
 // FollowCatalog calls argon.v1.CatalogService.FollowCatalog.
-func (c *catalogServiceClient) FollowCatalog(ctx context.Context) *connect.BidiStreamForClient[v1.FollowCatalogRequest, v1.FollowCatalogResponse] {
-	return c.followCatalog.CallBidiStream(ctx)
+func (c *catalogServiceClient) FollowCatalog(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.FollowCatalogRequest, v1.FollowCatalogResponse], error) {
+	return c.followCatalog.CallBidiStreamSimple(ctx)
 }
 
 // CatalogServiceHandler is an implementation of the argon.v1.CatalogService service.

@@ -48,9 +48,9 @@ const (
 
 // CheckpointServiceClient is a client for the argon.v1.CheckpointService service.
 type CheckpointServiceClient interface {
-	ListCheckpoints(context.Context, *connect.Request[v1.ListCheckpointsRequest]) (*connect.Response[v1.ListCheckpointsResponse], error)
-	GetCheckpoint(context.Context, *connect.Request[v1.GetCheckpointRequest]) (*connect.Response[v1.GetCheckpointResponse], error)
-	RemoveCheckpoint(context.Context, *connect.Request[v1.RemoveCheckpointRequest]) (*connect.Response[v1.RemoveCheckpointResponse], error)
+	ListCheckpoints(context.Context, *v1.ListCheckpointsRequest) (*v1.ListCheckpointsResponse, error)
+	GetCheckpoint(context.Context, *v1.GetCheckpointRequest) (*v1.GetCheckpointResponse, error)
+	RemoveCheckpoint(context.Context, *v1.RemoveCheckpointRequest) (*v1.RemoveCheckpointResponse, error)
 }
 
 // NewCheckpointServiceClient constructs a client for the argon.v1.CheckpointService service. By
@@ -93,25 +93,37 @@ type checkpointServiceClient struct {
 }
 
 // ListCheckpoints calls argon.v1.CheckpointService.ListCheckpoints.
-func (c *checkpointServiceClient) ListCheckpoints(ctx context.Context, req *connect.Request[v1.ListCheckpointsRequest]) (*connect.Response[v1.ListCheckpointsResponse], error) {
-	return c.listCheckpoints.CallUnary(ctx, req)
+func (c *checkpointServiceClient) ListCheckpoints(ctx context.Context, req *v1.ListCheckpointsRequest) (*v1.ListCheckpointsResponse, error) {
+	response, err := c.listCheckpoints.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetCheckpoint calls argon.v1.CheckpointService.GetCheckpoint.
-func (c *checkpointServiceClient) GetCheckpoint(ctx context.Context, req *connect.Request[v1.GetCheckpointRequest]) (*connect.Response[v1.GetCheckpointResponse], error) {
-	return c.getCheckpoint.CallUnary(ctx, req)
+func (c *checkpointServiceClient) GetCheckpoint(ctx context.Context, req *v1.GetCheckpointRequest) (*v1.GetCheckpointResponse, error) {
+	response, err := c.getCheckpoint.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveCheckpoint calls argon.v1.CheckpointService.RemoveCheckpoint.
-func (c *checkpointServiceClient) RemoveCheckpoint(ctx context.Context, req *connect.Request[v1.RemoveCheckpointRequest]) (*connect.Response[v1.RemoveCheckpointResponse], error) {
-	return c.removeCheckpoint.CallUnary(ctx, req)
+func (c *checkpointServiceClient) RemoveCheckpoint(ctx context.Context, req *v1.RemoveCheckpointRequest) (*v1.RemoveCheckpointResponse, error) {
+	response, err := c.removeCheckpoint.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CheckpointServiceHandler is an implementation of the argon.v1.CheckpointService service.
 type CheckpointServiceHandler interface {
-	ListCheckpoints(context.Context, *connect.Request[v1.ListCheckpointsRequest]) (*connect.Response[v1.ListCheckpointsResponse], error)
-	GetCheckpoint(context.Context, *connect.Request[v1.GetCheckpointRequest]) (*connect.Response[v1.GetCheckpointResponse], error)
-	RemoveCheckpoint(context.Context, *connect.Request[v1.RemoveCheckpointRequest]) (*connect.Response[v1.RemoveCheckpointResponse], error)
+	ListCheckpoints(context.Context, *v1.ListCheckpointsRequest) (*v1.ListCheckpointsResponse, error)
+	GetCheckpoint(context.Context, *v1.GetCheckpointRequest) (*v1.GetCheckpointResponse, error)
+	RemoveCheckpoint(context.Context, *v1.RemoveCheckpointRequest) (*v1.RemoveCheckpointResponse, error)
 }
 
 // NewCheckpointServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -121,19 +133,19 @@ type CheckpointServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewCheckpointServiceHandler(svc CheckpointServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	checkpointServiceMethods := v1.File_argon_v1_checkpoint_service_proto.Services().ByName("CheckpointService").Methods()
-	checkpointServiceListCheckpointsHandler := connect.NewUnaryHandler(
+	checkpointServiceListCheckpointsHandler := connect.NewUnaryHandlerSimple(
 		CheckpointServiceListCheckpointsProcedure,
 		svc.ListCheckpoints,
 		connect.WithSchema(checkpointServiceMethods.ByName("ListCheckpoints")),
 		connect.WithHandlerOptions(opts...),
 	)
-	checkpointServiceGetCheckpointHandler := connect.NewUnaryHandler(
+	checkpointServiceGetCheckpointHandler := connect.NewUnaryHandlerSimple(
 		CheckpointServiceGetCheckpointProcedure,
 		svc.GetCheckpoint,
 		connect.WithSchema(checkpointServiceMethods.ByName("GetCheckpoint")),
 		connect.WithHandlerOptions(opts...),
 	)
-	checkpointServiceRemoveCheckpointHandler := connect.NewUnaryHandler(
+	checkpointServiceRemoveCheckpointHandler := connect.NewUnaryHandlerSimple(
 		CheckpointServiceRemoveCheckpointProcedure,
 		svc.RemoveCheckpoint,
 		connect.WithSchema(checkpointServiceMethods.ByName("RemoveCheckpoint")),
@@ -156,14 +168,14 @@ func NewCheckpointServiceHandler(svc CheckpointServiceHandler, opts ...connect.H
 // UnimplementedCheckpointServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedCheckpointServiceHandler struct{}
 
-func (UnimplementedCheckpointServiceHandler) ListCheckpoints(context.Context, *connect.Request[v1.ListCheckpointsRequest]) (*connect.Response[v1.ListCheckpointsResponse], error) {
+func (UnimplementedCheckpointServiceHandler) ListCheckpoints(context.Context, *v1.ListCheckpointsRequest) (*v1.ListCheckpointsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.CheckpointService.ListCheckpoints is not implemented"))
 }
 
-func (UnimplementedCheckpointServiceHandler) GetCheckpoint(context.Context, *connect.Request[v1.GetCheckpointRequest]) (*connect.Response[v1.GetCheckpointResponse], error) {
+func (UnimplementedCheckpointServiceHandler) GetCheckpoint(context.Context, *v1.GetCheckpointRequest) (*v1.GetCheckpointResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.CheckpointService.GetCheckpoint is not implemented"))
 }
 
-func (UnimplementedCheckpointServiceHandler) RemoveCheckpoint(context.Context, *connect.Request[v1.RemoveCheckpointRequest]) (*connect.Response[v1.RemoveCheckpointResponse], error) {
+func (UnimplementedCheckpointServiceHandler) RemoveCheckpoint(context.Context, *v1.RemoveCheckpointRequest) (*v1.RemoveCheckpointResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.CheckpointService.RemoveCheckpoint is not implemented"))
 }

@@ -110,67 +110,67 @@ const (
 // ClusterServiceClient is a client for the argon.v1.ClusterService service.
 type ClusterServiceClient interface {
 	// Creates a cluster with this unconfigured server as its first member. Local socket only.
-	Init(context.Context, *connect.Request[v1.InitRequest]) (*connect.Response[v1.InitResponse], error)
+	Init(context.Context, *v1.InitRequest) (*v1.InitResponse, error)
 	// Joins this unconfigured server to a cluster. Local socket only.
-	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
+	Join(context.Context, *v1.JoinRequest) (*v1.JoinResponse, error)
 	// Admits a new server to the cluster. The joining server calls it on an existing member. No client
 	// certificate is needed, because the token is the credential.
-	Admit(context.Context, *connect.Request[v1.AdmitRequest]) (*connect.Response[v1.AdmitResponse], error)
+	Admit(context.Context, *v1.AdmitRequest) (*v1.AdmitResponse, error)
 	// Issues a new certificate for a server's existing key. The server calls it on a voter before its
 	// certificate expires. It needs no client certificate, because the current one may already have
 	// expired.
-	RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error)
+	RenewCertificate(context.Context, *v1.RenewCertificateRequest) (*v1.RenewCertificateResponse, error)
 	// Starts a CA rotation. Both CAs are trusted until every server and client has a certificate from
 	// the new one.
-	RotateCa(context.Context, *connect.Request[v1.RotateCaRequest]) (*connect.Response[v1.RotateCaResponse], error)
-	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
-	CreateToken(context.Context, *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.CreateTokenResponse], error)
-	ListTokens(context.Context, *connect.Request[v1.ListTokensRequest]) (*connect.Response[v1.ListTokensResponse], error)
-	DeleteToken(context.Context, *connect.Request[v1.DeleteTokenRequest]) (*connect.Response[v1.DeleteTokenResponse], error)
+	RotateCa(context.Context, *v1.RotateCaRequest) (*v1.RotateCaResponse, error)
+	Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error)
+	CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.CreateTokenResponse, error)
+	ListTokens(context.Context, *v1.ListTokensRequest) (*v1.ListTokensResponse, error)
+	DeleteToken(context.Context, *v1.DeleteTokenRequest) (*v1.DeleteTokenResponse, error)
 	// Signs a client certificate for a remote administrator.
 	// A caller who is not a cluster admin may only renew the certificate that makes the call.
-	IssueClientCertificate(context.Context, *connect.Request[v1.IssueClientCertificateRequest]) (*connect.Response[v1.IssueClientCertificateResponse], error)
+	IssueClientCertificate(context.Context, *v1.IssueClientCertificateRequest) (*v1.IssueClientCertificateResponse, error)
 	// Lists all unexpired client certificates, including revoked ones.
-	ListClients(context.Context, *connect.Request[v1.ListClientsRequest]) (*connect.Response[v1.ListClientsResponse], error)
+	ListClients(context.Context, *v1.ListClientsRequest) (*v1.ListClientsResponse, error)
 	// Revokes client certificates. Every server then rejects them and ends their calls in progress.
-	RevokeClient(context.Context, *connect.Request[v1.RevokeClientRequest]) (*connect.Response[v1.RevokeClientResponse], error)
+	RevokeClient(context.Context, *v1.RevokeClientRequest) (*v1.RevokeClientResponse, error)
 	// Changes cluster-wide settings. Settings that are not specified are unchanged.
-	SetCluster(context.Context, *connect.Request[v1.SetClusterRequest]) (*connect.Response[v1.SetClusterResponse], error)
+	SetCluster(context.Context, *v1.SetClusterRequest) (*v1.SetClusterResponse, error)
 	// Suspends fencing and failover. It returns once the request is recorded. The pause is complete
 	// when GetHa lists no pending servers.
-	PauseHa(context.Context, *connect.Request[v1.PauseHaRequest]) (*connect.Response[v1.PauseHaResponse], error)
+	PauseHa(context.Context, *v1.PauseHaRequest) (*v1.PauseHaResponse, error)
 	// Restores fencing and failover. It returns once the request is recorded.
-	ResumeHa(context.Context, *connect.Request[v1.ResumeHaRequest]) (*connect.Response[v1.ResumeHaResponse], error)
+	ResumeHa(context.Context, *v1.ResumeHaRequest) (*v1.ResumeHaResponse, error)
 	// Reports whether high availability is paused, and which servers have yet to apply that setting.
-	GetHa(context.Context, *connect.Request[v1.GetHaRequest]) (*connect.Response[v1.GetHaResponse], error)
+	GetHa(context.Context, *v1.GetHaRequest) (*v1.GetHaResponse, error)
 	// Returns the utilization of the servers and the moves that rebalancing would make.
-	ShowBalance(context.Context, *connect.Request[v1.ShowBalanceRequest]) (*connect.Response[v1.ShowBalanceResponse], error)
+	ShowBalance(context.Context, *v1.ShowBalanceRequest) (*v1.ShowBalanceResponse, error)
 	// Requests a one-time rebalance regardless of the settings. It returns once the request is
 	// recorded.
-	RunBalance(context.Context, *connect.Request[v1.RunBalanceRequest]) (*connect.Response[v1.RunBalanceResponse], error)
+	RunBalance(context.Context, *v1.RunBalanceRequest) (*v1.RunBalanceResponse, error)
 	// Gracefully stops all workloads, lowest priority first and without migrations. Desired states do
 	// not change. It returns once the request is recorded, and Status reports the progress. The
 	// workloads start again after the servers have restarted.
-	ShutDownCluster(context.Context, *connect.Request[v1.ShutDownClusterRequest]) (*connect.Response[v1.ShutDownClusterResponse], error)
+	ShutDownCluster(context.Context, *v1.ShutDownClusterRequest) (*v1.ShutDownClusterResponse, error)
 	// Cancels a cluster shutdown, so that the workloads start again, highest priority first. It does
 	// nothing if no shutdown is in progress.
-	CancelClusterShutdown(context.Context, *connect.Request[v1.CancelClusterShutdownRequest]) (*connect.Response[v1.CancelClusterShutdownResponse], error)
+	CancelClusterShutdown(context.Context, *v1.CancelClusterShutdownRequest) (*v1.CancelClusterShutdownResponse, error)
 	// Streams a backup of the catalog and the cluster's keys; see docs/how-to/disaster-recovery.md.
-	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest]) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error)
+	BackupCluster(context.Context, *v1.BackupClusterRequest) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error)
 	// Reports whether the next server can be upgraded now, and in which order to upgrade servers.
 	// Like Status, it also answers without a quorum.
-	CheckUpgrade(context.Context, *connect.Request[v1.CheckUpgradeRequest]) (*connect.Response[v1.CheckUpgradeResponse], error)
+	CheckUpgrade(context.Context, *v1.CheckUpgradeRequest) (*v1.CheckUpgradeResponse, error)
 	// Checks the catalog and the live servers for broken invariants, such as invalid records, dangling
 	// references and leaked resources. It changes nothing.
-	CheckCluster(context.Context, *connect.Request[v1.CheckClusterRequest]) (*connect.Response[v1.CheckClusterResponse], error)
+	CheckCluster(context.Context, *v1.CheckClusterRequest) (*v1.CheckClusterResponse, error)
 	// Predicts the effect of losing or adding servers. It changes nothing. A server runs one
 	// simulation at a time, and aborts a simulation after one minute.
-	Simulate(context.Context, *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error)
+	Simulate(context.Context, *v1.SimulateRequest) (*v1.SimulateResponse, error)
 	// Streams a support bundle: a gzip-compressed tar archive with the cluster status, the redacted
 	// records, and the diagnostics of every server that responds. It also works without a quorum.
-	GetSupportBundle(context.Context, *connect.Request[v1.GetSupportBundleRequest]) (*connect.ServerStreamForClient[v1.GetSupportBundleResponse], error)
+	GetSupportBundle(context.Context, *v1.GetSupportBundleRequest) (*connect.ServerStreamForClient[v1.GetSupportBundleResponse], error)
 	// Installs the TLS certificate that browsers get. An empty request removes it.
-	SetConsoleCertificate(context.Context, *connect.Request[v1.SetConsoleCertificateRequest]) (*connect.Response[v1.SetConsoleCertificateResponse], error)
+	SetConsoleCertificate(context.Context, *v1.SetConsoleCertificateRequest) (*v1.SetConsoleCertificateResponse, error)
 }
 
 // NewClusterServiceClient constructs a client for the argon.v1.ClusterService service. By default,
@@ -374,199 +374,295 @@ type clusterServiceClient struct {
 }
 
 // Init calls argon.v1.ClusterService.Init.
-func (c *clusterServiceClient) Init(ctx context.Context, req *connect.Request[v1.InitRequest]) (*connect.Response[v1.InitResponse], error) {
-	return c.init.CallUnary(ctx, req)
+func (c *clusterServiceClient) Init(ctx context.Context, req *v1.InitRequest) (*v1.InitResponse, error) {
+	response, err := c.init.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Join calls argon.v1.ClusterService.Join.
-func (c *clusterServiceClient) Join(ctx context.Context, req *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error) {
-	return c.join.CallUnary(ctx, req)
+func (c *clusterServiceClient) Join(ctx context.Context, req *v1.JoinRequest) (*v1.JoinResponse, error) {
+	response, err := c.join.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Admit calls argon.v1.ClusterService.Admit.
-func (c *clusterServiceClient) Admit(ctx context.Context, req *connect.Request[v1.AdmitRequest]) (*connect.Response[v1.AdmitResponse], error) {
-	return c.admit.CallUnary(ctx, req)
+func (c *clusterServiceClient) Admit(ctx context.Context, req *v1.AdmitRequest) (*v1.AdmitResponse, error) {
+	response, err := c.admit.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RenewCertificate calls argon.v1.ClusterService.RenewCertificate.
-func (c *clusterServiceClient) RenewCertificate(ctx context.Context, req *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error) {
-	return c.renewCertificate.CallUnary(ctx, req)
+func (c *clusterServiceClient) RenewCertificate(ctx context.Context, req *v1.RenewCertificateRequest) (*v1.RenewCertificateResponse, error) {
+	response, err := c.renewCertificate.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RotateCa calls argon.v1.ClusterService.RotateCa.
-func (c *clusterServiceClient) RotateCa(ctx context.Context, req *connect.Request[v1.RotateCaRequest]) (*connect.Response[v1.RotateCaResponse], error) {
-	return c.rotateCa.CallUnary(ctx, req)
+func (c *clusterServiceClient) RotateCa(ctx context.Context, req *v1.RotateCaRequest) (*v1.RotateCaResponse, error) {
+	response, err := c.rotateCa.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Status calls argon.v1.ClusterService.Status.
-func (c *clusterServiceClient) Status(ctx context.Context, req *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error) {
-	return c.status.CallUnary(ctx, req)
+func (c *clusterServiceClient) Status(ctx context.Context, req *v1.StatusRequest) (*v1.StatusResponse, error) {
+	response, err := c.status.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateToken calls argon.v1.ClusterService.CreateToken.
-func (c *clusterServiceClient) CreateToken(ctx context.Context, req *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.CreateTokenResponse], error) {
-	return c.createToken.CallUnary(ctx, req)
+func (c *clusterServiceClient) CreateToken(ctx context.Context, req *v1.CreateTokenRequest) (*v1.CreateTokenResponse, error) {
+	response, err := c.createToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListTokens calls argon.v1.ClusterService.ListTokens.
-func (c *clusterServiceClient) ListTokens(ctx context.Context, req *connect.Request[v1.ListTokensRequest]) (*connect.Response[v1.ListTokensResponse], error) {
-	return c.listTokens.CallUnary(ctx, req)
+func (c *clusterServiceClient) ListTokens(ctx context.Context, req *v1.ListTokensRequest) (*v1.ListTokensResponse, error) {
+	response, err := c.listTokens.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DeleteToken calls argon.v1.ClusterService.DeleteToken.
-func (c *clusterServiceClient) DeleteToken(ctx context.Context, req *connect.Request[v1.DeleteTokenRequest]) (*connect.Response[v1.DeleteTokenResponse], error) {
-	return c.deleteToken.CallUnary(ctx, req)
+func (c *clusterServiceClient) DeleteToken(ctx context.Context, req *v1.DeleteTokenRequest) (*v1.DeleteTokenResponse, error) {
+	response, err := c.deleteToken.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // IssueClientCertificate calls argon.v1.ClusterService.IssueClientCertificate.
-func (c *clusterServiceClient) IssueClientCertificate(ctx context.Context, req *connect.Request[v1.IssueClientCertificateRequest]) (*connect.Response[v1.IssueClientCertificateResponse], error) {
-	return c.issueClientCertificate.CallUnary(ctx, req)
+func (c *clusterServiceClient) IssueClientCertificate(ctx context.Context, req *v1.IssueClientCertificateRequest) (*v1.IssueClientCertificateResponse, error) {
+	response, err := c.issueClientCertificate.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListClients calls argon.v1.ClusterService.ListClients.
-func (c *clusterServiceClient) ListClients(ctx context.Context, req *connect.Request[v1.ListClientsRequest]) (*connect.Response[v1.ListClientsResponse], error) {
-	return c.listClients.CallUnary(ctx, req)
+func (c *clusterServiceClient) ListClients(ctx context.Context, req *v1.ListClientsRequest) (*v1.ListClientsResponse, error) {
+	response, err := c.listClients.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RevokeClient calls argon.v1.ClusterService.RevokeClient.
-func (c *clusterServiceClient) RevokeClient(ctx context.Context, req *connect.Request[v1.RevokeClientRequest]) (*connect.Response[v1.RevokeClientResponse], error) {
-	return c.revokeClient.CallUnary(ctx, req)
+func (c *clusterServiceClient) RevokeClient(ctx context.Context, req *v1.RevokeClientRequest) (*v1.RevokeClientResponse, error) {
+	response, err := c.revokeClient.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetCluster calls argon.v1.ClusterService.SetCluster.
-func (c *clusterServiceClient) SetCluster(ctx context.Context, req *connect.Request[v1.SetClusterRequest]) (*connect.Response[v1.SetClusterResponse], error) {
-	return c.setCluster.CallUnary(ctx, req)
+func (c *clusterServiceClient) SetCluster(ctx context.Context, req *v1.SetClusterRequest) (*v1.SetClusterResponse, error) {
+	response, err := c.setCluster.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PauseHa calls argon.v1.ClusterService.PauseHa.
-func (c *clusterServiceClient) PauseHa(ctx context.Context, req *connect.Request[v1.PauseHaRequest]) (*connect.Response[v1.PauseHaResponse], error) {
-	return c.pauseHa.CallUnary(ctx, req)
+func (c *clusterServiceClient) PauseHa(ctx context.Context, req *v1.PauseHaRequest) (*v1.PauseHaResponse, error) {
+	response, err := c.pauseHa.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResumeHa calls argon.v1.ClusterService.ResumeHa.
-func (c *clusterServiceClient) ResumeHa(ctx context.Context, req *connect.Request[v1.ResumeHaRequest]) (*connect.Response[v1.ResumeHaResponse], error) {
-	return c.resumeHa.CallUnary(ctx, req)
+func (c *clusterServiceClient) ResumeHa(ctx context.Context, req *v1.ResumeHaRequest) (*v1.ResumeHaResponse, error) {
+	response, err := c.resumeHa.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetHa calls argon.v1.ClusterService.GetHa.
-func (c *clusterServiceClient) GetHa(ctx context.Context, req *connect.Request[v1.GetHaRequest]) (*connect.Response[v1.GetHaResponse], error) {
-	return c.getHa.CallUnary(ctx, req)
+func (c *clusterServiceClient) GetHa(ctx context.Context, req *v1.GetHaRequest) (*v1.GetHaResponse, error) {
+	response, err := c.getHa.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ShowBalance calls argon.v1.ClusterService.ShowBalance.
-func (c *clusterServiceClient) ShowBalance(ctx context.Context, req *connect.Request[v1.ShowBalanceRequest]) (*connect.Response[v1.ShowBalanceResponse], error) {
-	return c.showBalance.CallUnary(ctx, req)
+func (c *clusterServiceClient) ShowBalance(ctx context.Context, req *v1.ShowBalanceRequest) (*v1.ShowBalanceResponse, error) {
+	response, err := c.showBalance.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RunBalance calls argon.v1.ClusterService.RunBalance.
-func (c *clusterServiceClient) RunBalance(ctx context.Context, req *connect.Request[v1.RunBalanceRequest]) (*connect.Response[v1.RunBalanceResponse], error) {
-	return c.runBalance.CallUnary(ctx, req)
+func (c *clusterServiceClient) RunBalance(ctx context.Context, req *v1.RunBalanceRequest) (*v1.RunBalanceResponse, error) {
+	response, err := c.runBalance.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ShutDownCluster calls argon.v1.ClusterService.ShutDownCluster.
-func (c *clusterServiceClient) ShutDownCluster(ctx context.Context, req *connect.Request[v1.ShutDownClusterRequest]) (*connect.Response[v1.ShutDownClusterResponse], error) {
-	return c.shutDownCluster.CallUnary(ctx, req)
+func (c *clusterServiceClient) ShutDownCluster(ctx context.Context, req *v1.ShutDownClusterRequest) (*v1.ShutDownClusterResponse, error) {
+	response, err := c.shutDownCluster.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CancelClusterShutdown calls argon.v1.ClusterService.CancelClusterShutdown.
-func (c *clusterServiceClient) CancelClusterShutdown(ctx context.Context, req *connect.Request[v1.CancelClusterShutdownRequest]) (*connect.Response[v1.CancelClusterShutdownResponse], error) {
-	return c.cancelClusterShutdown.CallUnary(ctx, req)
+func (c *clusterServiceClient) CancelClusterShutdown(ctx context.Context, req *v1.CancelClusterShutdownRequest) (*v1.CancelClusterShutdownResponse, error) {
+	response, err := c.cancelClusterShutdown.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // BackupCluster calls argon.v1.ClusterService.BackupCluster.
-func (c *clusterServiceClient) BackupCluster(ctx context.Context, req *connect.Request[v1.BackupClusterRequest]) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error) {
-	return c.backupCluster.CallServerStream(ctx, req)
+func (c *clusterServiceClient) BackupCluster(ctx context.Context, req *v1.BackupClusterRequest) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error) {
+	return c.backupCluster.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // CheckUpgrade calls argon.v1.ClusterService.CheckUpgrade.
-func (c *clusterServiceClient) CheckUpgrade(ctx context.Context, req *connect.Request[v1.CheckUpgradeRequest]) (*connect.Response[v1.CheckUpgradeResponse], error) {
-	return c.checkUpgrade.CallUnary(ctx, req)
+func (c *clusterServiceClient) CheckUpgrade(ctx context.Context, req *v1.CheckUpgradeRequest) (*v1.CheckUpgradeResponse, error) {
+	response, err := c.checkUpgrade.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CheckCluster calls argon.v1.ClusterService.CheckCluster.
-func (c *clusterServiceClient) CheckCluster(ctx context.Context, req *connect.Request[v1.CheckClusterRequest]) (*connect.Response[v1.CheckClusterResponse], error) {
-	return c.checkCluster.CallUnary(ctx, req)
+func (c *clusterServiceClient) CheckCluster(ctx context.Context, req *v1.CheckClusterRequest) (*v1.CheckClusterResponse, error) {
+	response, err := c.checkCluster.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Simulate calls argon.v1.ClusterService.Simulate.
-func (c *clusterServiceClient) Simulate(ctx context.Context, req *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error) {
-	return c.simulate.CallUnary(ctx, req)
+func (c *clusterServiceClient) Simulate(ctx context.Context, req *v1.SimulateRequest) (*v1.SimulateResponse, error) {
+	response, err := c.simulate.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetSupportBundle calls argon.v1.ClusterService.GetSupportBundle.
-func (c *clusterServiceClient) GetSupportBundle(ctx context.Context, req *connect.Request[v1.GetSupportBundleRequest]) (*connect.ServerStreamForClient[v1.GetSupportBundleResponse], error) {
-	return c.getSupportBundle.CallServerStream(ctx, req)
+func (c *clusterServiceClient) GetSupportBundle(ctx context.Context, req *v1.GetSupportBundleRequest) (*connect.ServerStreamForClient[v1.GetSupportBundleResponse], error) {
+	return c.getSupportBundle.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // SetConsoleCertificate calls argon.v1.ClusterService.SetConsoleCertificate.
-func (c *clusterServiceClient) SetConsoleCertificate(ctx context.Context, req *connect.Request[v1.SetConsoleCertificateRequest]) (*connect.Response[v1.SetConsoleCertificateResponse], error) {
-	return c.setConsoleCertificate.CallUnary(ctx, req)
+func (c *clusterServiceClient) SetConsoleCertificate(ctx context.Context, req *v1.SetConsoleCertificateRequest) (*v1.SetConsoleCertificateResponse, error) {
+	response, err := c.setConsoleCertificate.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ClusterServiceHandler is an implementation of the argon.v1.ClusterService service.
 type ClusterServiceHandler interface {
 	// Creates a cluster with this unconfigured server as its first member. Local socket only.
-	Init(context.Context, *connect.Request[v1.InitRequest]) (*connect.Response[v1.InitResponse], error)
+	Init(context.Context, *v1.InitRequest) (*v1.InitResponse, error)
 	// Joins this unconfigured server to a cluster. Local socket only.
-	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
+	Join(context.Context, *v1.JoinRequest) (*v1.JoinResponse, error)
 	// Admits a new server to the cluster. The joining server calls it on an existing member. No client
 	// certificate is needed, because the token is the credential.
-	Admit(context.Context, *connect.Request[v1.AdmitRequest]) (*connect.Response[v1.AdmitResponse], error)
+	Admit(context.Context, *v1.AdmitRequest) (*v1.AdmitResponse, error)
 	// Issues a new certificate for a server's existing key. The server calls it on a voter before its
 	// certificate expires. It needs no client certificate, because the current one may already have
 	// expired.
-	RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error)
+	RenewCertificate(context.Context, *v1.RenewCertificateRequest) (*v1.RenewCertificateResponse, error)
 	// Starts a CA rotation. Both CAs are trusted until every server and client has a certificate from
 	// the new one.
-	RotateCa(context.Context, *connect.Request[v1.RotateCaRequest]) (*connect.Response[v1.RotateCaResponse], error)
-	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
-	CreateToken(context.Context, *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.CreateTokenResponse], error)
-	ListTokens(context.Context, *connect.Request[v1.ListTokensRequest]) (*connect.Response[v1.ListTokensResponse], error)
-	DeleteToken(context.Context, *connect.Request[v1.DeleteTokenRequest]) (*connect.Response[v1.DeleteTokenResponse], error)
+	RotateCa(context.Context, *v1.RotateCaRequest) (*v1.RotateCaResponse, error)
+	Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error)
+	CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.CreateTokenResponse, error)
+	ListTokens(context.Context, *v1.ListTokensRequest) (*v1.ListTokensResponse, error)
+	DeleteToken(context.Context, *v1.DeleteTokenRequest) (*v1.DeleteTokenResponse, error)
 	// Signs a client certificate for a remote administrator.
 	// A caller who is not a cluster admin may only renew the certificate that makes the call.
-	IssueClientCertificate(context.Context, *connect.Request[v1.IssueClientCertificateRequest]) (*connect.Response[v1.IssueClientCertificateResponse], error)
+	IssueClientCertificate(context.Context, *v1.IssueClientCertificateRequest) (*v1.IssueClientCertificateResponse, error)
 	// Lists all unexpired client certificates, including revoked ones.
-	ListClients(context.Context, *connect.Request[v1.ListClientsRequest]) (*connect.Response[v1.ListClientsResponse], error)
+	ListClients(context.Context, *v1.ListClientsRequest) (*v1.ListClientsResponse, error)
 	// Revokes client certificates. Every server then rejects them and ends their calls in progress.
-	RevokeClient(context.Context, *connect.Request[v1.RevokeClientRequest]) (*connect.Response[v1.RevokeClientResponse], error)
+	RevokeClient(context.Context, *v1.RevokeClientRequest) (*v1.RevokeClientResponse, error)
 	// Changes cluster-wide settings. Settings that are not specified are unchanged.
-	SetCluster(context.Context, *connect.Request[v1.SetClusterRequest]) (*connect.Response[v1.SetClusterResponse], error)
+	SetCluster(context.Context, *v1.SetClusterRequest) (*v1.SetClusterResponse, error)
 	// Suspends fencing and failover. It returns once the request is recorded. The pause is complete
 	// when GetHa lists no pending servers.
-	PauseHa(context.Context, *connect.Request[v1.PauseHaRequest]) (*connect.Response[v1.PauseHaResponse], error)
+	PauseHa(context.Context, *v1.PauseHaRequest) (*v1.PauseHaResponse, error)
 	// Restores fencing and failover. It returns once the request is recorded.
-	ResumeHa(context.Context, *connect.Request[v1.ResumeHaRequest]) (*connect.Response[v1.ResumeHaResponse], error)
+	ResumeHa(context.Context, *v1.ResumeHaRequest) (*v1.ResumeHaResponse, error)
 	// Reports whether high availability is paused, and which servers have yet to apply that setting.
-	GetHa(context.Context, *connect.Request[v1.GetHaRequest]) (*connect.Response[v1.GetHaResponse], error)
+	GetHa(context.Context, *v1.GetHaRequest) (*v1.GetHaResponse, error)
 	// Returns the utilization of the servers and the moves that rebalancing would make.
-	ShowBalance(context.Context, *connect.Request[v1.ShowBalanceRequest]) (*connect.Response[v1.ShowBalanceResponse], error)
+	ShowBalance(context.Context, *v1.ShowBalanceRequest) (*v1.ShowBalanceResponse, error)
 	// Requests a one-time rebalance regardless of the settings. It returns once the request is
 	// recorded.
-	RunBalance(context.Context, *connect.Request[v1.RunBalanceRequest]) (*connect.Response[v1.RunBalanceResponse], error)
+	RunBalance(context.Context, *v1.RunBalanceRequest) (*v1.RunBalanceResponse, error)
 	// Gracefully stops all workloads, lowest priority first and without migrations. Desired states do
 	// not change. It returns once the request is recorded, and Status reports the progress. The
 	// workloads start again after the servers have restarted.
-	ShutDownCluster(context.Context, *connect.Request[v1.ShutDownClusterRequest]) (*connect.Response[v1.ShutDownClusterResponse], error)
+	ShutDownCluster(context.Context, *v1.ShutDownClusterRequest) (*v1.ShutDownClusterResponse, error)
 	// Cancels a cluster shutdown, so that the workloads start again, highest priority first. It does
 	// nothing if no shutdown is in progress.
-	CancelClusterShutdown(context.Context, *connect.Request[v1.CancelClusterShutdownRequest]) (*connect.Response[v1.CancelClusterShutdownResponse], error)
+	CancelClusterShutdown(context.Context, *v1.CancelClusterShutdownRequest) (*v1.CancelClusterShutdownResponse, error)
 	// Streams a backup of the catalog and the cluster's keys; see docs/how-to/disaster-recovery.md.
-	BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest], *connect.ServerStream[v1.BackupClusterResponse]) error
+	BackupCluster(context.Context, *v1.BackupClusterRequest, *connect.ServerStream[v1.BackupClusterResponse]) error
 	// Reports whether the next server can be upgraded now, and in which order to upgrade servers.
 	// Like Status, it also answers without a quorum.
-	CheckUpgrade(context.Context, *connect.Request[v1.CheckUpgradeRequest]) (*connect.Response[v1.CheckUpgradeResponse], error)
+	CheckUpgrade(context.Context, *v1.CheckUpgradeRequest) (*v1.CheckUpgradeResponse, error)
 	// Checks the catalog and the live servers for broken invariants, such as invalid records, dangling
 	// references and leaked resources. It changes nothing.
-	CheckCluster(context.Context, *connect.Request[v1.CheckClusterRequest]) (*connect.Response[v1.CheckClusterResponse], error)
+	CheckCluster(context.Context, *v1.CheckClusterRequest) (*v1.CheckClusterResponse, error)
 	// Predicts the effect of losing or adding servers. It changes nothing. A server runs one
 	// simulation at a time, and aborts a simulation after one minute.
-	Simulate(context.Context, *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error)
+	Simulate(context.Context, *v1.SimulateRequest) (*v1.SimulateResponse, error)
 	// Streams a support bundle: a gzip-compressed tar archive with the cluster status, the redacted
 	// records, and the diagnostics of every server that responds. It also works without a quorum.
-	GetSupportBundle(context.Context, *connect.Request[v1.GetSupportBundleRequest], *connect.ServerStream[v1.GetSupportBundleResponse]) error
+	GetSupportBundle(context.Context, *v1.GetSupportBundleRequest, *connect.ServerStream[v1.GetSupportBundleResponse]) error
 	// Installs the TLS certificate that browsers get. An empty request removes it.
-	SetConsoleCertificate(context.Context, *connect.Request[v1.SetConsoleCertificateRequest]) (*connect.Response[v1.SetConsoleCertificateResponse], error)
+	SetConsoleCertificate(context.Context, *v1.SetConsoleCertificateRequest) (*v1.SetConsoleCertificateResponse, error)
 }
 
 // NewClusterServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -576,157 +672,157 @@ type ClusterServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	clusterServiceMethods := v1.File_argon_v1_cluster_service_proto.Services().ByName("ClusterService").Methods()
-	clusterServiceInitHandler := connect.NewUnaryHandler(
+	clusterServiceInitHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceInitProcedure,
 		svc.Init,
 		connect.WithSchema(clusterServiceMethods.ByName("Init")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceJoinHandler := connect.NewUnaryHandler(
+	clusterServiceJoinHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceJoinProcedure,
 		svc.Join,
 		connect.WithSchema(clusterServiceMethods.ByName("Join")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceAdmitHandler := connect.NewUnaryHandler(
+	clusterServiceAdmitHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceAdmitProcedure,
 		svc.Admit,
 		connect.WithSchema(clusterServiceMethods.ByName("Admit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceRenewCertificateHandler := connect.NewUnaryHandler(
+	clusterServiceRenewCertificateHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceRenewCertificateProcedure,
 		svc.RenewCertificate,
 		connect.WithSchema(clusterServiceMethods.ByName("RenewCertificate")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceRotateCaHandler := connect.NewUnaryHandler(
+	clusterServiceRotateCaHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceRotateCaProcedure,
 		svc.RotateCa,
 		connect.WithSchema(clusterServiceMethods.ByName("RotateCa")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceStatusHandler := connect.NewUnaryHandler(
+	clusterServiceStatusHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceStatusProcedure,
 		svc.Status,
 		connect.WithSchema(clusterServiceMethods.ByName("Status")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceCreateTokenHandler := connect.NewUnaryHandler(
+	clusterServiceCreateTokenHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceCreateTokenProcedure,
 		svc.CreateToken,
 		connect.WithSchema(clusterServiceMethods.ByName("CreateToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceListTokensHandler := connect.NewUnaryHandler(
+	clusterServiceListTokensHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceListTokensProcedure,
 		svc.ListTokens,
 		connect.WithSchema(clusterServiceMethods.ByName("ListTokens")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceDeleteTokenHandler := connect.NewUnaryHandler(
+	clusterServiceDeleteTokenHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceDeleteTokenProcedure,
 		svc.DeleteToken,
 		connect.WithSchema(clusterServiceMethods.ByName("DeleteToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceIssueClientCertificateHandler := connect.NewUnaryHandler(
+	clusterServiceIssueClientCertificateHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceIssueClientCertificateProcedure,
 		svc.IssueClientCertificate,
 		connect.WithSchema(clusterServiceMethods.ByName("IssueClientCertificate")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceListClientsHandler := connect.NewUnaryHandler(
+	clusterServiceListClientsHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceListClientsProcedure,
 		svc.ListClients,
 		connect.WithSchema(clusterServiceMethods.ByName("ListClients")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceRevokeClientHandler := connect.NewUnaryHandler(
+	clusterServiceRevokeClientHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceRevokeClientProcedure,
 		svc.RevokeClient,
 		connect.WithSchema(clusterServiceMethods.ByName("RevokeClient")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceSetClusterHandler := connect.NewUnaryHandler(
+	clusterServiceSetClusterHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceSetClusterProcedure,
 		svc.SetCluster,
 		connect.WithSchema(clusterServiceMethods.ByName("SetCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServicePauseHaHandler := connect.NewUnaryHandler(
+	clusterServicePauseHaHandler := connect.NewUnaryHandlerSimple(
 		ClusterServicePauseHaProcedure,
 		svc.PauseHa,
 		connect.WithSchema(clusterServiceMethods.ByName("PauseHa")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceResumeHaHandler := connect.NewUnaryHandler(
+	clusterServiceResumeHaHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceResumeHaProcedure,
 		svc.ResumeHa,
 		connect.WithSchema(clusterServiceMethods.ByName("ResumeHa")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceGetHaHandler := connect.NewUnaryHandler(
+	clusterServiceGetHaHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceGetHaProcedure,
 		svc.GetHa,
 		connect.WithSchema(clusterServiceMethods.ByName("GetHa")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceShowBalanceHandler := connect.NewUnaryHandler(
+	clusterServiceShowBalanceHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceShowBalanceProcedure,
 		svc.ShowBalance,
 		connect.WithSchema(clusterServiceMethods.ByName("ShowBalance")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceRunBalanceHandler := connect.NewUnaryHandler(
+	clusterServiceRunBalanceHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceRunBalanceProcedure,
 		svc.RunBalance,
 		connect.WithSchema(clusterServiceMethods.ByName("RunBalance")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceShutDownClusterHandler := connect.NewUnaryHandler(
+	clusterServiceShutDownClusterHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceShutDownClusterProcedure,
 		svc.ShutDownCluster,
 		connect.WithSchema(clusterServiceMethods.ByName("ShutDownCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceCancelClusterShutdownHandler := connect.NewUnaryHandler(
+	clusterServiceCancelClusterShutdownHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceCancelClusterShutdownProcedure,
 		svc.CancelClusterShutdown,
 		connect.WithSchema(clusterServiceMethods.ByName("CancelClusterShutdown")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceBackupClusterHandler := connect.NewServerStreamHandler(
+	clusterServiceBackupClusterHandler := connect.NewServerStreamHandlerSimple(
 		ClusterServiceBackupClusterProcedure,
 		svc.BackupCluster,
 		connect.WithSchema(clusterServiceMethods.ByName("BackupCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceCheckUpgradeHandler := connect.NewUnaryHandler(
+	clusterServiceCheckUpgradeHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceCheckUpgradeProcedure,
 		svc.CheckUpgrade,
 		connect.WithSchema(clusterServiceMethods.ByName("CheckUpgrade")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceCheckClusterHandler := connect.NewUnaryHandler(
+	clusterServiceCheckClusterHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceCheckClusterProcedure,
 		svc.CheckCluster,
 		connect.WithSchema(clusterServiceMethods.ByName("CheckCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceSimulateHandler := connect.NewUnaryHandler(
+	clusterServiceSimulateHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceSimulateProcedure,
 		svc.Simulate,
 		connect.WithSchema(clusterServiceMethods.ByName("Simulate")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceGetSupportBundleHandler := connect.NewServerStreamHandler(
+	clusterServiceGetSupportBundleHandler := connect.NewServerStreamHandlerSimple(
 		ClusterServiceGetSupportBundleProcedure,
 		svc.GetSupportBundle,
 		connect.WithSchema(clusterServiceMethods.ByName("GetSupportBundle")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceSetConsoleCertificateHandler := connect.NewUnaryHandler(
+	clusterServiceSetConsoleCertificateHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceSetConsoleCertificateProcedure,
 		svc.SetConsoleCertificate,
 		connect.WithSchema(clusterServiceMethods.ByName("SetConsoleCertificate")),
@@ -795,106 +891,106 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 // UnimplementedClusterServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedClusterServiceHandler struct{}
 
-func (UnimplementedClusterServiceHandler) Init(context.Context, *connect.Request[v1.InitRequest]) (*connect.Response[v1.InitResponse], error) {
+func (UnimplementedClusterServiceHandler) Init(context.Context, *v1.InitRequest) (*v1.InitResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.Init is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error) {
+func (UnimplementedClusterServiceHandler) Join(context.Context, *v1.JoinRequest) (*v1.JoinResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.Join is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) Admit(context.Context, *connect.Request[v1.AdmitRequest]) (*connect.Response[v1.AdmitResponse], error) {
+func (UnimplementedClusterServiceHandler) Admit(context.Context, *v1.AdmitRequest) (*v1.AdmitResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.Admit is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) RenewCertificate(context.Context, *connect.Request[v1.RenewCertificateRequest]) (*connect.Response[v1.RenewCertificateResponse], error) {
+func (UnimplementedClusterServiceHandler) RenewCertificate(context.Context, *v1.RenewCertificateRequest) (*v1.RenewCertificateResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.RenewCertificate is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) RotateCa(context.Context, *connect.Request[v1.RotateCaRequest]) (*connect.Response[v1.RotateCaResponse], error) {
+func (UnimplementedClusterServiceHandler) RotateCa(context.Context, *v1.RotateCaRequest) (*v1.RotateCaResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.RotateCa is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error) {
+func (UnimplementedClusterServiceHandler) Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.Status is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) CreateToken(context.Context, *connect.Request[v1.CreateTokenRequest]) (*connect.Response[v1.CreateTokenResponse], error) {
+func (UnimplementedClusterServiceHandler) CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.CreateTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.CreateToken is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) ListTokens(context.Context, *connect.Request[v1.ListTokensRequest]) (*connect.Response[v1.ListTokensResponse], error) {
+func (UnimplementedClusterServiceHandler) ListTokens(context.Context, *v1.ListTokensRequest) (*v1.ListTokensResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.ListTokens is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) DeleteToken(context.Context, *connect.Request[v1.DeleteTokenRequest]) (*connect.Response[v1.DeleteTokenResponse], error) {
+func (UnimplementedClusterServiceHandler) DeleteToken(context.Context, *v1.DeleteTokenRequest) (*v1.DeleteTokenResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.DeleteToken is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) IssueClientCertificate(context.Context, *connect.Request[v1.IssueClientCertificateRequest]) (*connect.Response[v1.IssueClientCertificateResponse], error) {
+func (UnimplementedClusterServiceHandler) IssueClientCertificate(context.Context, *v1.IssueClientCertificateRequest) (*v1.IssueClientCertificateResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.IssueClientCertificate is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) ListClients(context.Context, *connect.Request[v1.ListClientsRequest]) (*connect.Response[v1.ListClientsResponse], error) {
+func (UnimplementedClusterServiceHandler) ListClients(context.Context, *v1.ListClientsRequest) (*v1.ListClientsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.ListClients is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) RevokeClient(context.Context, *connect.Request[v1.RevokeClientRequest]) (*connect.Response[v1.RevokeClientResponse], error) {
+func (UnimplementedClusterServiceHandler) RevokeClient(context.Context, *v1.RevokeClientRequest) (*v1.RevokeClientResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.RevokeClient is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) SetCluster(context.Context, *connect.Request[v1.SetClusterRequest]) (*connect.Response[v1.SetClusterResponse], error) {
+func (UnimplementedClusterServiceHandler) SetCluster(context.Context, *v1.SetClusterRequest) (*v1.SetClusterResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.SetCluster is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) PauseHa(context.Context, *connect.Request[v1.PauseHaRequest]) (*connect.Response[v1.PauseHaResponse], error) {
+func (UnimplementedClusterServiceHandler) PauseHa(context.Context, *v1.PauseHaRequest) (*v1.PauseHaResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.PauseHa is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) ResumeHa(context.Context, *connect.Request[v1.ResumeHaRequest]) (*connect.Response[v1.ResumeHaResponse], error) {
+func (UnimplementedClusterServiceHandler) ResumeHa(context.Context, *v1.ResumeHaRequest) (*v1.ResumeHaResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.ResumeHa is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) GetHa(context.Context, *connect.Request[v1.GetHaRequest]) (*connect.Response[v1.GetHaResponse], error) {
+func (UnimplementedClusterServiceHandler) GetHa(context.Context, *v1.GetHaRequest) (*v1.GetHaResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.GetHa is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) ShowBalance(context.Context, *connect.Request[v1.ShowBalanceRequest]) (*connect.Response[v1.ShowBalanceResponse], error) {
+func (UnimplementedClusterServiceHandler) ShowBalance(context.Context, *v1.ShowBalanceRequest) (*v1.ShowBalanceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.ShowBalance is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) RunBalance(context.Context, *connect.Request[v1.RunBalanceRequest]) (*connect.Response[v1.RunBalanceResponse], error) {
+func (UnimplementedClusterServiceHandler) RunBalance(context.Context, *v1.RunBalanceRequest) (*v1.RunBalanceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.RunBalance is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) ShutDownCluster(context.Context, *connect.Request[v1.ShutDownClusterRequest]) (*connect.Response[v1.ShutDownClusterResponse], error) {
+func (UnimplementedClusterServiceHandler) ShutDownCluster(context.Context, *v1.ShutDownClusterRequest) (*v1.ShutDownClusterResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.ShutDownCluster is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) CancelClusterShutdown(context.Context, *connect.Request[v1.CancelClusterShutdownRequest]) (*connect.Response[v1.CancelClusterShutdownResponse], error) {
+func (UnimplementedClusterServiceHandler) CancelClusterShutdown(context.Context, *v1.CancelClusterShutdownRequest) (*v1.CancelClusterShutdownResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.CancelClusterShutdown is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) BackupCluster(context.Context, *connect.Request[v1.BackupClusterRequest], *connect.ServerStream[v1.BackupClusterResponse]) error {
+func (UnimplementedClusterServiceHandler) BackupCluster(context.Context, *v1.BackupClusterRequest, *connect.ServerStream[v1.BackupClusterResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.BackupCluster is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) CheckUpgrade(context.Context, *connect.Request[v1.CheckUpgradeRequest]) (*connect.Response[v1.CheckUpgradeResponse], error) {
+func (UnimplementedClusterServiceHandler) CheckUpgrade(context.Context, *v1.CheckUpgradeRequest) (*v1.CheckUpgradeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.CheckUpgrade is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) CheckCluster(context.Context, *connect.Request[v1.CheckClusterRequest]) (*connect.Response[v1.CheckClusterResponse], error) {
+func (UnimplementedClusterServiceHandler) CheckCluster(context.Context, *v1.CheckClusterRequest) (*v1.CheckClusterResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.CheckCluster is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) Simulate(context.Context, *connect.Request[v1.SimulateRequest]) (*connect.Response[v1.SimulateResponse], error) {
+func (UnimplementedClusterServiceHandler) Simulate(context.Context, *v1.SimulateRequest) (*v1.SimulateResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.Simulate is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) GetSupportBundle(context.Context, *connect.Request[v1.GetSupportBundleRequest], *connect.ServerStream[v1.GetSupportBundleResponse]) error {
+func (UnimplementedClusterServiceHandler) GetSupportBundle(context.Context, *v1.GetSupportBundleRequest, *connect.ServerStream[v1.GetSupportBundleResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.GetSupportBundle is not implemented"))
 }
 
-func (UnimplementedClusterServiceHandler) SetConsoleCertificate(context.Context, *connect.Request[v1.SetConsoleCertificateRequest]) (*connect.Response[v1.SetConsoleCertificateResponse], error) {
+func (UnimplementedClusterServiceHandler) SetConsoleCertificate(context.Context, *v1.SetConsoleCertificateRequest) (*v1.SetConsoleCertificateResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.SetConsoleCertificate is not implemented"))
 }

@@ -57,17 +57,17 @@ const (
 
 // DevicePoolServiceClient is a client for the argon.v1.DevicePoolService service.
 type DevicePoolServiceClient interface {
-	CreateDevicePool(context.Context, *connect.Request[v1.CreateDevicePoolRequest]) (*connect.Response[v1.CreateDevicePoolResponse], error)
+	CreateDevicePool(context.Context, *v1.CreateDevicePoolRequest) (*v1.CreateDevicePoolResponse, error)
 	// Lists the pools. A caller without a cluster-wide role sees only the pools that are granted to the
 	// project, without their devices and grants.
-	ListDevicePools(context.Context, *connect.Request[v1.ListDevicePoolsRequest]) (*connect.Response[v1.ListDevicePoolsResponse], error)
-	GetDevicePool(context.Context, *connect.Request[v1.GetDevicePoolRequest]) (*connect.Response[v1.GetDevicePoolResponse], error)
+	ListDevicePools(context.Context, *v1.ListDevicePoolsRequest) (*v1.ListDevicePoolsResponse, error)
+	GetDevicePool(context.Context, *v1.GetDevicePoolRequest) (*v1.GetDevicePoolResponse, error)
 	// Changes a pool. Running machines keep their devices.
-	SetDevicePool(context.Context, *connect.Request[v1.SetDevicePoolRequest]) (*connect.Response[v1.SetDevicePoolResponse], error)
+	SetDevicePool(context.Context, *v1.SetDevicePoolRequest) (*v1.SetDevicePoolResponse, error)
 	// Removes a pool that no machine refers to.
-	RemoveDevicePool(context.Context, *connect.Request[v1.RemoveDevicePoolRequest]) (*connect.Response[v1.RemoveDevicePoolResponse], error)
+	RemoveDevicePool(context.Context, *v1.RemoveDevicePoolRequest) (*v1.RemoveDevicePoolResponse, error)
 	// Lists the PCI and USB devices of the servers.
-	ListHostDevices(context.Context, *connect.Request[v1.ListHostDevicesRequest]) (*connect.Response[v1.ListHostDevicesResponse], error)
+	ListHostDevices(context.Context, *v1.ListHostDevicesRequest) (*v1.ListHostDevicesResponse, error)
 }
 
 // NewDevicePoolServiceClient constructs a client for the argon.v1.DevicePoolService service. By
@@ -131,48 +131,72 @@ type devicePoolServiceClient struct {
 }
 
 // CreateDevicePool calls argon.v1.DevicePoolService.CreateDevicePool.
-func (c *devicePoolServiceClient) CreateDevicePool(ctx context.Context, req *connect.Request[v1.CreateDevicePoolRequest]) (*connect.Response[v1.CreateDevicePoolResponse], error) {
-	return c.createDevicePool.CallUnary(ctx, req)
+func (c *devicePoolServiceClient) CreateDevicePool(ctx context.Context, req *v1.CreateDevicePoolRequest) (*v1.CreateDevicePoolResponse, error) {
+	response, err := c.createDevicePool.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListDevicePools calls argon.v1.DevicePoolService.ListDevicePools.
-func (c *devicePoolServiceClient) ListDevicePools(ctx context.Context, req *connect.Request[v1.ListDevicePoolsRequest]) (*connect.Response[v1.ListDevicePoolsResponse], error) {
-	return c.listDevicePools.CallUnary(ctx, req)
+func (c *devicePoolServiceClient) ListDevicePools(ctx context.Context, req *v1.ListDevicePoolsRequest) (*v1.ListDevicePoolsResponse, error) {
+	response, err := c.listDevicePools.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetDevicePool calls argon.v1.DevicePoolService.GetDevicePool.
-func (c *devicePoolServiceClient) GetDevicePool(ctx context.Context, req *connect.Request[v1.GetDevicePoolRequest]) (*connect.Response[v1.GetDevicePoolResponse], error) {
-	return c.getDevicePool.CallUnary(ctx, req)
+func (c *devicePoolServiceClient) GetDevicePool(ctx context.Context, req *v1.GetDevicePoolRequest) (*v1.GetDevicePoolResponse, error) {
+	response, err := c.getDevicePool.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetDevicePool calls argon.v1.DevicePoolService.SetDevicePool.
-func (c *devicePoolServiceClient) SetDevicePool(ctx context.Context, req *connect.Request[v1.SetDevicePoolRequest]) (*connect.Response[v1.SetDevicePoolResponse], error) {
-	return c.setDevicePool.CallUnary(ctx, req)
+func (c *devicePoolServiceClient) SetDevicePool(ctx context.Context, req *v1.SetDevicePoolRequest) (*v1.SetDevicePoolResponse, error) {
+	response, err := c.setDevicePool.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveDevicePool calls argon.v1.DevicePoolService.RemoveDevicePool.
-func (c *devicePoolServiceClient) RemoveDevicePool(ctx context.Context, req *connect.Request[v1.RemoveDevicePoolRequest]) (*connect.Response[v1.RemoveDevicePoolResponse], error) {
-	return c.removeDevicePool.CallUnary(ctx, req)
+func (c *devicePoolServiceClient) RemoveDevicePool(ctx context.Context, req *v1.RemoveDevicePoolRequest) (*v1.RemoveDevicePoolResponse, error) {
+	response, err := c.removeDevicePool.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListHostDevices calls argon.v1.DevicePoolService.ListHostDevices.
-func (c *devicePoolServiceClient) ListHostDevices(ctx context.Context, req *connect.Request[v1.ListHostDevicesRequest]) (*connect.Response[v1.ListHostDevicesResponse], error) {
-	return c.listHostDevices.CallUnary(ctx, req)
+func (c *devicePoolServiceClient) ListHostDevices(ctx context.Context, req *v1.ListHostDevicesRequest) (*v1.ListHostDevicesResponse, error) {
+	response, err := c.listHostDevices.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DevicePoolServiceHandler is an implementation of the argon.v1.DevicePoolService service.
 type DevicePoolServiceHandler interface {
-	CreateDevicePool(context.Context, *connect.Request[v1.CreateDevicePoolRequest]) (*connect.Response[v1.CreateDevicePoolResponse], error)
+	CreateDevicePool(context.Context, *v1.CreateDevicePoolRequest) (*v1.CreateDevicePoolResponse, error)
 	// Lists the pools. A caller without a cluster-wide role sees only the pools that are granted to the
 	// project, without their devices and grants.
-	ListDevicePools(context.Context, *connect.Request[v1.ListDevicePoolsRequest]) (*connect.Response[v1.ListDevicePoolsResponse], error)
-	GetDevicePool(context.Context, *connect.Request[v1.GetDevicePoolRequest]) (*connect.Response[v1.GetDevicePoolResponse], error)
+	ListDevicePools(context.Context, *v1.ListDevicePoolsRequest) (*v1.ListDevicePoolsResponse, error)
+	GetDevicePool(context.Context, *v1.GetDevicePoolRequest) (*v1.GetDevicePoolResponse, error)
 	// Changes a pool. Running machines keep their devices.
-	SetDevicePool(context.Context, *connect.Request[v1.SetDevicePoolRequest]) (*connect.Response[v1.SetDevicePoolResponse], error)
+	SetDevicePool(context.Context, *v1.SetDevicePoolRequest) (*v1.SetDevicePoolResponse, error)
 	// Removes a pool that no machine refers to.
-	RemoveDevicePool(context.Context, *connect.Request[v1.RemoveDevicePoolRequest]) (*connect.Response[v1.RemoveDevicePoolResponse], error)
+	RemoveDevicePool(context.Context, *v1.RemoveDevicePoolRequest) (*v1.RemoveDevicePoolResponse, error)
 	// Lists the PCI and USB devices of the servers.
-	ListHostDevices(context.Context, *connect.Request[v1.ListHostDevicesRequest]) (*connect.Response[v1.ListHostDevicesResponse], error)
+	ListHostDevices(context.Context, *v1.ListHostDevicesRequest) (*v1.ListHostDevicesResponse, error)
 }
 
 // NewDevicePoolServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -182,37 +206,37 @@ type DevicePoolServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewDevicePoolServiceHandler(svc DevicePoolServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	devicePoolServiceMethods := v1.File_argon_v1_device_pool_service_proto.Services().ByName("DevicePoolService").Methods()
-	devicePoolServiceCreateDevicePoolHandler := connect.NewUnaryHandler(
+	devicePoolServiceCreateDevicePoolHandler := connect.NewUnaryHandlerSimple(
 		DevicePoolServiceCreateDevicePoolProcedure,
 		svc.CreateDevicePool,
 		connect.WithSchema(devicePoolServiceMethods.ByName("CreateDevicePool")),
 		connect.WithHandlerOptions(opts...),
 	)
-	devicePoolServiceListDevicePoolsHandler := connect.NewUnaryHandler(
+	devicePoolServiceListDevicePoolsHandler := connect.NewUnaryHandlerSimple(
 		DevicePoolServiceListDevicePoolsProcedure,
 		svc.ListDevicePools,
 		connect.WithSchema(devicePoolServiceMethods.ByName("ListDevicePools")),
 		connect.WithHandlerOptions(opts...),
 	)
-	devicePoolServiceGetDevicePoolHandler := connect.NewUnaryHandler(
+	devicePoolServiceGetDevicePoolHandler := connect.NewUnaryHandlerSimple(
 		DevicePoolServiceGetDevicePoolProcedure,
 		svc.GetDevicePool,
 		connect.WithSchema(devicePoolServiceMethods.ByName("GetDevicePool")),
 		connect.WithHandlerOptions(opts...),
 	)
-	devicePoolServiceSetDevicePoolHandler := connect.NewUnaryHandler(
+	devicePoolServiceSetDevicePoolHandler := connect.NewUnaryHandlerSimple(
 		DevicePoolServiceSetDevicePoolProcedure,
 		svc.SetDevicePool,
 		connect.WithSchema(devicePoolServiceMethods.ByName("SetDevicePool")),
 		connect.WithHandlerOptions(opts...),
 	)
-	devicePoolServiceRemoveDevicePoolHandler := connect.NewUnaryHandler(
+	devicePoolServiceRemoveDevicePoolHandler := connect.NewUnaryHandlerSimple(
 		DevicePoolServiceRemoveDevicePoolProcedure,
 		svc.RemoveDevicePool,
 		connect.WithSchema(devicePoolServiceMethods.ByName("RemoveDevicePool")),
 		connect.WithHandlerOptions(opts...),
 	)
-	devicePoolServiceListHostDevicesHandler := connect.NewUnaryHandler(
+	devicePoolServiceListHostDevicesHandler := connect.NewUnaryHandlerSimple(
 		DevicePoolServiceListHostDevicesProcedure,
 		svc.ListHostDevices,
 		connect.WithSchema(devicePoolServiceMethods.ByName("ListHostDevices")),
@@ -241,26 +265,26 @@ func NewDevicePoolServiceHandler(svc DevicePoolServiceHandler, opts ...connect.H
 // UnimplementedDevicePoolServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedDevicePoolServiceHandler struct{}
 
-func (UnimplementedDevicePoolServiceHandler) CreateDevicePool(context.Context, *connect.Request[v1.CreateDevicePoolRequest]) (*connect.Response[v1.CreateDevicePoolResponse], error) {
+func (UnimplementedDevicePoolServiceHandler) CreateDevicePool(context.Context, *v1.CreateDevicePoolRequest) (*v1.CreateDevicePoolResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.DevicePoolService.CreateDevicePool is not implemented"))
 }
 
-func (UnimplementedDevicePoolServiceHandler) ListDevicePools(context.Context, *connect.Request[v1.ListDevicePoolsRequest]) (*connect.Response[v1.ListDevicePoolsResponse], error) {
+func (UnimplementedDevicePoolServiceHandler) ListDevicePools(context.Context, *v1.ListDevicePoolsRequest) (*v1.ListDevicePoolsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.DevicePoolService.ListDevicePools is not implemented"))
 }
 
-func (UnimplementedDevicePoolServiceHandler) GetDevicePool(context.Context, *connect.Request[v1.GetDevicePoolRequest]) (*connect.Response[v1.GetDevicePoolResponse], error) {
+func (UnimplementedDevicePoolServiceHandler) GetDevicePool(context.Context, *v1.GetDevicePoolRequest) (*v1.GetDevicePoolResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.DevicePoolService.GetDevicePool is not implemented"))
 }
 
-func (UnimplementedDevicePoolServiceHandler) SetDevicePool(context.Context, *connect.Request[v1.SetDevicePoolRequest]) (*connect.Response[v1.SetDevicePoolResponse], error) {
+func (UnimplementedDevicePoolServiceHandler) SetDevicePool(context.Context, *v1.SetDevicePoolRequest) (*v1.SetDevicePoolResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.DevicePoolService.SetDevicePool is not implemented"))
 }
 
-func (UnimplementedDevicePoolServiceHandler) RemoveDevicePool(context.Context, *connect.Request[v1.RemoveDevicePoolRequest]) (*connect.Response[v1.RemoveDevicePoolResponse], error) {
+func (UnimplementedDevicePoolServiceHandler) RemoveDevicePool(context.Context, *v1.RemoveDevicePoolRequest) (*v1.RemoveDevicePoolResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.DevicePoolService.RemoveDevicePool is not implemented"))
 }
 
-func (UnimplementedDevicePoolServiceHandler) ListHostDevices(context.Context, *connect.Request[v1.ListHostDevicesRequest]) (*connect.Response[v1.ListHostDevicesResponse], error) {
+func (UnimplementedDevicePoolServiceHandler) ListHostDevices(context.Context, *v1.ListHostDevicesRequest) (*v1.ListHostDevicesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.DevicePoolService.ListHostDevices is not implemented"))
 }

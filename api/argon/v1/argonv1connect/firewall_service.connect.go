@@ -56,12 +56,12 @@ const (
 type FirewallServiceClient interface {
 	// Creates a rule. It fails if the rule refers to an object that does not exist, or if a server does
 	// not support firewall rules.
-	CreateFirewallRule(context.Context, *connect.Request[v1.CreateFirewallRuleRequest]) (*connect.Response[v1.CreateFirewallRuleResponse], error)
+	CreateFirewallRule(context.Context, *v1.CreateFirewallRuleRequest) (*v1.CreateFirewallRuleResponse, error)
 	// Lists rules by network, in evaluation order.
-	ListFirewallRules(context.Context, *connect.Request[v1.ListFirewallRulesRequest]) (*connect.Response[v1.ListFirewallRulesResponse], error)
-	GetFirewallRule(context.Context, *connect.Request[v1.GetFirewallRuleRequest]) (*connect.Response[v1.GetFirewallRuleResponse], error)
-	SetFirewallRule(context.Context, *connect.Request[v1.SetFirewallRuleRequest]) (*connect.Response[v1.SetFirewallRuleResponse], error)
-	RemoveFirewallRule(context.Context, *connect.Request[v1.RemoveFirewallRuleRequest]) (*connect.Response[v1.RemoveFirewallRuleResponse], error)
+	ListFirewallRules(context.Context, *v1.ListFirewallRulesRequest) (*v1.ListFirewallRulesResponse, error)
+	GetFirewallRule(context.Context, *v1.GetFirewallRuleRequest) (*v1.GetFirewallRuleResponse, error)
+	SetFirewallRule(context.Context, *v1.SetFirewallRuleRequest) (*v1.SetFirewallRuleResponse, error)
+	RemoveFirewallRule(context.Context, *v1.RemoveFirewallRuleRequest) (*v1.RemoveFirewallRuleResponse, error)
 }
 
 // NewFirewallServiceClient constructs a client for the argon.v1.FirewallService service. By
@@ -118,40 +118,60 @@ type firewallServiceClient struct {
 }
 
 // CreateFirewallRule calls argon.v1.FirewallService.CreateFirewallRule.
-func (c *firewallServiceClient) CreateFirewallRule(ctx context.Context, req *connect.Request[v1.CreateFirewallRuleRequest]) (*connect.Response[v1.CreateFirewallRuleResponse], error) {
-	return c.createFirewallRule.CallUnary(ctx, req)
+func (c *firewallServiceClient) CreateFirewallRule(ctx context.Context, req *v1.CreateFirewallRuleRequest) (*v1.CreateFirewallRuleResponse, error) {
+	response, err := c.createFirewallRule.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListFirewallRules calls argon.v1.FirewallService.ListFirewallRules.
-func (c *firewallServiceClient) ListFirewallRules(ctx context.Context, req *connect.Request[v1.ListFirewallRulesRequest]) (*connect.Response[v1.ListFirewallRulesResponse], error) {
-	return c.listFirewallRules.CallUnary(ctx, req)
+func (c *firewallServiceClient) ListFirewallRules(ctx context.Context, req *v1.ListFirewallRulesRequest) (*v1.ListFirewallRulesResponse, error) {
+	response, err := c.listFirewallRules.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetFirewallRule calls argon.v1.FirewallService.GetFirewallRule.
-func (c *firewallServiceClient) GetFirewallRule(ctx context.Context, req *connect.Request[v1.GetFirewallRuleRequest]) (*connect.Response[v1.GetFirewallRuleResponse], error) {
-	return c.getFirewallRule.CallUnary(ctx, req)
+func (c *firewallServiceClient) GetFirewallRule(ctx context.Context, req *v1.GetFirewallRuleRequest) (*v1.GetFirewallRuleResponse, error) {
+	response, err := c.getFirewallRule.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetFirewallRule calls argon.v1.FirewallService.SetFirewallRule.
-func (c *firewallServiceClient) SetFirewallRule(ctx context.Context, req *connect.Request[v1.SetFirewallRuleRequest]) (*connect.Response[v1.SetFirewallRuleResponse], error) {
-	return c.setFirewallRule.CallUnary(ctx, req)
+func (c *firewallServiceClient) SetFirewallRule(ctx context.Context, req *v1.SetFirewallRuleRequest) (*v1.SetFirewallRuleResponse, error) {
+	response, err := c.setFirewallRule.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveFirewallRule calls argon.v1.FirewallService.RemoveFirewallRule.
-func (c *firewallServiceClient) RemoveFirewallRule(ctx context.Context, req *connect.Request[v1.RemoveFirewallRuleRequest]) (*connect.Response[v1.RemoveFirewallRuleResponse], error) {
-	return c.removeFirewallRule.CallUnary(ctx, req)
+func (c *firewallServiceClient) RemoveFirewallRule(ctx context.Context, req *v1.RemoveFirewallRuleRequest) (*v1.RemoveFirewallRuleResponse, error) {
+	response, err := c.removeFirewallRule.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // FirewallServiceHandler is an implementation of the argon.v1.FirewallService service.
 type FirewallServiceHandler interface {
 	// Creates a rule. It fails if the rule refers to an object that does not exist, or if a server does
 	// not support firewall rules.
-	CreateFirewallRule(context.Context, *connect.Request[v1.CreateFirewallRuleRequest]) (*connect.Response[v1.CreateFirewallRuleResponse], error)
+	CreateFirewallRule(context.Context, *v1.CreateFirewallRuleRequest) (*v1.CreateFirewallRuleResponse, error)
 	// Lists rules by network, in evaluation order.
-	ListFirewallRules(context.Context, *connect.Request[v1.ListFirewallRulesRequest]) (*connect.Response[v1.ListFirewallRulesResponse], error)
-	GetFirewallRule(context.Context, *connect.Request[v1.GetFirewallRuleRequest]) (*connect.Response[v1.GetFirewallRuleResponse], error)
-	SetFirewallRule(context.Context, *connect.Request[v1.SetFirewallRuleRequest]) (*connect.Response[v1.SetFirewallRuleResponse], error)
-	RemoveFirewallRule(context.Context, *connect.Request[v1.RemoveFirewallRuleRequest]) (*connect.Response[v1.RemoveFirewallRuleResponse], error)
+	ListFirewallRules(context.Context, *v1.ListFirewallRulesRequest) (*v1.ListFirewallRulesResponse, error)
+	GetFirewallRule(context.Context, *v1.GetFirewallRuleRequest) (*v1.GetFirewallRuleResponse, error)
+	SetFirewallRule(context.Context, *v1.SetFirewallRuleRequest) (*v1.SetFirewallRuleResponse, error)
+	RemoveFirewallRule(context.Context, *v1.RemoveFirewallRuleRequest) (*v1.RemoveFirewallRuleResponse, error)
 }
 
 // NewFirewallServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -161,31 +181,31 @@ type FirewallServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewFirewallServiceHandler(svc FirewallServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	firewallServiceMethods := v1.File_argon_v1_firewall_service_proto.Services().ByName("FirewallService").Methods()
-	firewallServiceCreateFirewallRuleHandler := connect.NewUnaryHandler(
+	firewallServiceCreateFirewallRuleHandler := connect.NewUnaryHandlerSimple(
 		FirewallServiceCreateFirewallRuleProcedure,
 		svc.CreateFirewallRule,
 		connect.WithSchema(firewallServiceMethods.ByName("CreateFirewallRule")),
 		connect.WithHandlerOptions(opts...),
 	)
-	firewallServiceListFirewallRulesHandler := connect.NewUnaryHandler(
+	firewallServiceListFirewallRulesHandler := connect.NewUnaryHandlerSimple(
 		FirewallServiceListFirewallRulesProcedure,
 		svc.ListFirewallRules,
 		connect.WithSchema(firewallServiceMethods.ByName("ListFirewallRules")),
 		connect.WithHandlerOptions(opts...),
 	)
-	firewallServiceGetFirewallRuleHandler := connect.NewUnaryHandler(
+	firewallServiceGetFirewallRuleHandler := connect.NewUnaryHandlerSimple(
 		FirewallServiceGetFirewallRuleProcedure,
 		svc.GetFirewallRule,
 		connect.WithSchema(firewallServiceMethods.ByName("GetFirewallRule")),
 		connect.WithHandlerOptions(opts...),
 	)
-	firewallServiceSetFirewallRuleHandler := connect.NewUnaryHandler(
+	firewallServiceSetFirewallRuleHandler := connect.NewUnaryHandlerSimple(
 		FirewallServiceSetFirewallRuleProcedure,
 		svc.SetFirewallRule,
 		connect.WithSchema(firewallServiceMethods.ByName("SetFirewallRule")),
 		connect.WithHandlerOptions(opts...),
 	)
-	firewallServiceRemoveFirewallRuleHandler := connect.NewUnaryHandler(
+	firewallServiceRemoveFirewallRuleHandler := connect.NewUnaryHandlerSimple(
 		FirewallServiceRemoveFirewallRuleProcedure,
 		svc.RemoveFirewallRule,
 		connect.WithSchema(firewallServiceMethods.ByName("RemoveFirewallRule")),
@@ -212,22 +232,22 @@ func NewFirewallServiceHandler(svc FirewallServiceHandler, opts ...connect.Handl
 // UnimplementedFirewallServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedFirewallServiceHandler struct{}
 
-func (UnimplementedFirewallServiceHandler) CreateFirewallRule(context.Context, *connect.Request[v1.CreateFirewallRuleRequest]) (*connect.Response[v1.CreateFirewallRuleResponse], error) {
+func (UnimplementedFirewallServiceHandler) CreateFirewallRule(context.Context, *v1.CreateFirewallRuleRequest) (*v1.CreateFirewallRuleResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.FirewallService.CreateFirewallRule is not implemented"))
 }
 
-func (UnimplementedFirewallServiceHandler) ListFirewallRules(context.Context, *connect.Request[v1.ListFirewallRulesRequest]) (*connect.Response[v1.ListFirewallRulesResponse], error) {
+func (UnimplementedFirewallServiceHandler) ListFirewallRules(context.Context, *v1.ListFirewallRulesRequest) (*v1.ListFirewallRulesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.FirewallService.ListFirewallRules is not implemented"))
 }
 
-func (UnimplementedFirewallServiceHandler) GetFirewallRule(context.Context, *connect.Request[v1.GetFirewallRuleRequest]) (*connect.Response[v1.GetFirewallRuleResponse], error) {
+func (UnimplementedFirewallServiceHandler) GetFirewallRule(context.Context, *v1.GetFirewallRuleRequest) (*v1.GetFirewallRuleResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.FirewallService.GetFirewallRule is not implemented"))
 }
 
-func (UnimplementedFirewallServiceHandler) SetFirewallRule(context.Context, *connect.Request[v1.SetFirewallRuleRequest]) (*connect.Response[v1.SetFirewallRuleResponse], error) {
+func (UnimplementedFirewallServiceHandler) SetFirewallRule(context.Context, *v1.SetFirewallRuleRequest) (*v1.SetFirewallRuleResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.FirewallService.SetFirewallRule is not implemented"))
 }
 
-func (UnimplementedFirewallServiceHandler) RemoveFirewallRule(context.Context, *connect.Request[v1.RemoveFirewallRuleRequest]) (*connect.Response[v1.RemoveFirewallRuleResponse], error) {
+func (UnimplementedFirewallServiceHandler) RemoveFirewallRule(context.Context, *v1.RemoveFirewallRuleRequest) (*v1.RemoveFirewallRuleResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.FirewallService.RemoveFirewallRule is not implemented"))
 }

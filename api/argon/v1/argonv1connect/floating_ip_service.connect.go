@@ -54,15 +54,15 @@ const (
 
 // FloatingIPServiceClient is a client for the argon.v1.FloatingIPService service.
 type FloatingIPServiceClient interface {
-	CreateFloatingIP(context.Context, *connect.Request[v1.CreateFloatingIPRequest]) (*connect.Response[v1.CreateFloatingIPResponse], error)
-	ListFloatingIPs(context.Context, *connect.Request[v1.ListFloatingIPsRequest]) (*connect.Response[v1.ListFloatingIPsResponse], error)
-	GetFloatingIP(context.Context, *connect.Request[v1.GetFloatingIPRequest]) (*connect.Response[v1.GetFloatingIPResponse], error)
+	CreateFloatingIP(context.Context, *v1.CreateFloatingIPRequest) (*v1.CreateFloatingIPResponse, error)
+	ListFloatingIPs(context.Context, *v1.ListFloatingIPsRequest) (*v1.ListFloatingIPsResponse, error)
+	GetFloatingIP(context.Context, *v1.GetFloatingIPRequest) (*v1.GetFloatingIPResponse, error)
 	// Changes the target of a floating IP. The new target's server answers for the address once the
 	// previous server has released it; see FloatingIP.pending_releases.
-	SetFloatingIP(context.Context, *connect.Request[v1.SetFloatingIPRequest]) (*connect.Response[v1.SetFloatingIPResponse], error)
+	SetFloatingIP(context.Context, *v1.SetFloatingIPRequest) (*v1.SetFloatingIPResponse, error)
 	// Removes a floating IP. The record remains, marked as removing, until its server has released
 	// the address.
-	RemoveFloatingIP(context.Context, *connect.Request[v1.RemoveFloatingIPRequest]) (*connect.Response[v1.RemoveFloatingIPResponse], error)
+	RemoveFloatingIP(context.Context, *v1.RemoveFloatingIPRequest) (*v1.RemoveFloatingIPResponse, error)
 }
 
 // NewFloatingIPServiceClient constructs a client for the argon.v1.FloatingIPService service. By
@@ -119,41 +119,61 @@ type floatingIPServiceClient struct {
 }
 
 // CreateFloatingIP calls argon.v1.FloatingIPService.CreateFloatingIP.
-func (c *floatingIPServiceClient) CreateFloatingIP(ctx context.Context, req *connect.Request[v1.CreateFloatingIPRequest]) (*connect.Response[v1.CreateFloatingIPResponse], error) {
-	return c.createFloatingIP.CallUnary(ctx, req)
+func (c *floatingIPServiceClient) CreateFloatingIP(ctx context.Context, req *v1.CreateFloatingIPRequest) (*v1.CreateFloatingIPResponse, error) {
+	response, err := c.createFloatingIP.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListFloatingIPs calls argon.v1.FloatingIPService.ListFloatingIPs.
-func (c *floatingIPServiceClient) ListFloatingIPs(ctx context.Context, req *connect.Request[v1.ListFloatingIPsRequest]) (*connect.Response[v1.ListFloatingIPsResponse], error) {
-	return c.listFloatingIPs.CallUnary(ctx, req)
+func (c *floatingIPServiceClient) ListFloatingIPs(ctx context.Context, req *v1.ListFloatingIPsRequest) (*v1.ListFloatingIPsResponse, error) {
+	response, err := c.listFloatingIPs.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetFloatingIP calls argon.v1.FloatingIPService.GetFloatingIP.
-func (c *floatingIPServiceClient) GetFloatingIP(ctx context.Context, req *connect.Request[v1.GetFloatingIPRequest]) (*connect.Response[v1.GetFloatingIPResponse], error) {
-	return c.getFloatingIP.CallUnary(ctx, req)
+func (c *floatingIPServiceClient) GetFloatingIP(ctx context.Context, req *v1.GetFloatingIPRequest) (*v1.GetFloatingIPResponse, error) {
+	response, err := c.getFloatingIP.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetFloatingIP calls argon.v1.FloatingIPService.SetFloatingIP.
-func (c *floatingIPServiceClient) SetFloatingIP(ctx context.Context, req *connect.Request[v1.SetFloatingIPRequest]) (*connect.Response[v1.SetFloatingIPResponse], error) {
-	return c.setFloatingIP.CallUnary(ctx, req)
+func (c *floatingIPServiceClient) SetFloatingIP(ctx context.Context, req *v1.SetFloatingIPRequest) (*v1.SetFloatingIPResponse, error) {
+	response, err := c.setFloatingIP.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveFloatingIP calls argon.v1.FloatingIPService.RemoveFloatingIP.
-func (c *floatingIPServiceClient) RemoveFloatingIP(ctx context.Context, req *connect.Request[v1.RemoveFloatingIPRequest]) (*connect.Response[v1.RemoveFloatingIPResponse], error) {
-	return c.removeFloatingIP.CallUnary(ctx, req)
+func (c *floatingIPServiceClient) RemoveFloatingIP(ctx context.Context, req *v1.RemoveFloatingIPRequest) (*v1.RemoveFloatingIPResponse, error) {
+	response, err := c.removeFloatingIP.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // FloatingIPServiceHandler is an implementation of the argon.v1.FloatingIPService service.
 type FloatingIPServiceHandler interface {
-	CreateFloatingIP(context.Context, *connect.Request[v1.CreateFloatingIPRequest]) (*connect.Response[v1.CreateFloatingIPResponse], error)
-	ListFloatingIPs(context.Context, *connect.Request[v1.ListFloatingIPsRequest]) (*connect.Response[v1.ListFloatingIPsResponse], error)
-	GetFloatingIP(context.Context, *connect.Request[v1.GetFloatingIPRequest]) (*connect.Response[v1.GetFloatingIPResponse], error)
+	CreateFloatingIP(context.Context, *v1.CreateFloatingIPRequest) (*v1.CreateFloatingIPResponse, error)
+	ListFloatingIPs(context.Context, *v1.ListFloatingIPsRequest) (*v1.ListFloatingIPsResponse, error)
+	GetFloatingIP(context.Context, *v1.GetFloatingIPRequest) (*v1.GetFloatingIPResponse, error)
 	// Changes the target of a floating IP. The new target's server answers for the address once the
 	// previous server has released it; see FloatingIP.pending_releases.
-	SetFloatingIP(context.Context, *connect.Request[v1.SetFloatingIPRequest]) (*connect.Response[v1.SetFloatingIPResponse], error)
+	SetFloatingIP(context.Context, *v1.SetFloatingIPRequest) (*v1.SetFloatingIPResponse, error)
 	// Removes a floating IP. The record remains, marked as removing, until its server has released
 	// the address.
-	RemoveFloatingIP(context.Context, *connect.Request[v1.RemoveFloatingIPRequest]) (*connect.Response[v1.RemoveFloatingIPResponse], error)
+	RemoveFloatingIP(context.Context, *v1.RemoveFloatingIPRequest) (*v1.RemoveFloatingIPResponse, error)
 }
 
 // NewFloatingIPServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -163,31 +183,31 @@ type FloatingIPServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewFloatingIPServiceHandler(svc FloatingIPServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	floatingIPServiceMethods := v1.File_argon_v1_floating_ip_service_proto.Services().ByName("FloatingIPService").Methods()
-	floatingIPServiceCreateFloatingIPHandler := connect.NewUnaryHandler(
+	floatingIPServiceCreateFloatingIPHandler := connect.NewUnaryHandlerSimple(
 		FloatingIPServiceCreateFloatingIPProcedure,
 		svc.CreateFloatingIP,
 		connect.WithSchema(floatingIPServiceMethods.ByName("CreateFloatingIP")),
 		connect.WithHandlerOptions(opts...),
 	)
-	floatingIPServiceListFloatingIPsHandler := connect.NewUnaryHandler(
+	floatingIPServiceListFloatingIPsHandler := connect.NewUnaryHandlerSimple(
 		FloatingIPServiceListFloatingIPsProcedure,
 		svc.ListFloatingIPs,
 		connect.WithSchema(floatingIPServiceMethods.ByName("ListFloatingIPs")),
 		connect.WithHandlerOptions(opts...),
 	)
-	floatingIPServiceGetFloatingIPHandler := connect.NewUnaryHandler(
+	floatingIPServiceGetFloatingIPHandler := connect.NewUnaryHandlerSimple(
 		FloatingIPServiceGetFloatingIPProcedure,
 		svc.GetFloatingIP,
 		connect.WithSchema(floatingIPServiceMethods.ByName("GetFloatingIP")),
 		connect.WithHandlerOptions(opts...),
 	)
-	floatingIPServiceSetFloatingIPHandler := connect.NewUnaryHandler(
+	floatingIPServiceSetFloatingIPHandler := connect.NewUnaryHandlerSimple(
 		FloatingIPServiceSetFloatingIPProcedure,
 		svc.SetFloatingIP,
 		connect.WithSchema(floatingIPServiceMethods.ByName("SetFloatingIP")),
 		connect.WithHandlerOptions(opts...),
 	)
-	floatingIPServiceRemoveFloatingIPHandler := connect.NewUnaryHandler(
+	floatingIPServiceRemoveFloatingIPHandler := connect.NewUnaryHandlerSimple(
 		FloatingIPServiceRemoveFloatingIPProcedure,
 		svc.RemoveFloatingIP,
 		connect.WithSchema(floatingIPServiceMethods.ByName("RemoveFloatingIP")),
@@ -214,22 +234,22 @@ func NewFloatingIPServiceHandler(svc FloatingIPServiceHandler, opts ...connect.H
 // UnimplementedFloatingIPServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedFloatingIPServiceHandler struct{}
 
-func (UnimplementedFloatingIPServiceHandler) CreateFloatingIP(context.Context, *connect.Request[v1.CreateFloatingIPRequest]) (*connect.Response[v1.CreateFloatingIPResponse], error) {
+func (UnimplementedFloatingIPServiceHandler) CreateFloatingIP(context.Context, *v1.CreateFloatingIPRequest) (*v1.CreateFloatingIPResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.FloatingIPService.CreateFloatingIP is not implemented"))
 }
 
-func (UnimplementedFloatingIPServiceHandler) ListFloatingIPs(context.Context, *connect.Request[v1.ListFloatingIPsRequest]) (*connect.Response[v1.ListFloatingIPsResponse], error) {
+func (UnimplementedFloatingIPServiceHandler) ListFloatingIPs(context.Context, *v1.ListFloatingIPsRequest) (*v1.ListFloatingIPsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.FloatingIPService.ListFloatingIPs is not implemented"))
 }
 
-func (UnimplementedFloatingIPServiceHandler) GetFloatingIP(context.Context, *connect.Request[v1.GetFloatingIPRequest]) (*connect.Response[v1.GetFloatingIPResponse], error) {
+func (UnimplementedFloatingIPServiceHandler) GetFloatingIP(context.Context, *v1.GetFloatingIPRequest) (*v1.GetFloatingIPResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.FloatingIPService.GetFloatingIP is not implemented"))
 }
 
-func (UnimplementedFloatingIPServiceHandler) SetFloatingIP(context.Context, *connect.Request[v1.SetFloatingIPRequest]) (*connect.Response[v1.SetFloatingIPResponse], error) {
+func (UnimplementedFloatingIPServiceHandler) SetFloatingIP(context.Context, *v1.SetFloatingIPRequest) (*v1.SetFloatingIPResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.FloatingIPService.SetFloatingIP is not implemented"))
 }
 
-func (UnimplementedFloatingIPServiceHandler) RemoveFloatingIP(context.Context, *connect.Request[v1.RemoveFloatingIPRequest]) (*connect.Response[v1.RemoveFloatingIPResponse], error) {
+func (UnimplementedFloatingIPServiceHandler) RemoveFloatingIP(context.Context, *v1.RemoveFloatingIPRequest) (*v1.RemoveFloatingIPResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.FloatingIPService.RemoveFloatingIP is not implemented"))
 }

@@ -75,32 +75,32 @@ const (
 type ImageServiceClient interface {
 	// Imports an image. The first message is the header, and the data follows unless the header has a
 	// URL.
-	ImportImage(context.Context) *connect.BidiStreamForClient[v1.ImportImageRequest, v1.ImportImageResponse]
-	ListImages(context.Context, *connect.Request[v1.ListImagesRequest]) (*connect.Response[v1.ListImagesResponse], error)
-	GetImage(context.Context, *connect.Request[v1.GetImageRequest]) (*connect.Response[v1.GetImageResponse], error)
+	ImportImage(context.Context) (*connect.BidiStreamForClientSimple[v1.ImportImageRequest, v1.ImportImageResponse], error)
+	ListImages(context.Context, *v1.ListImagesRequest) (*v1.ListImagesResponse, error)
+	GetImage(context.Context, *v1.GetImageRequest) (*v1.GetImageResponse, error)
 	// Changes how many servers store an image.
-	SetImage(context.Context, *connect.Request[v1.SetImageRequest]) (*connect.Response[v1.SetImageResponse], error)
-	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
+	SetImage(context.Context, *v1.SetImageRequest) (*v1.SetImageResponse, error)
+	RemoveImage(context.Context, *v1.RemoveImageRequest) (*v1.RemoveImageResponse, error)
 	// Resolves an image name or a registry reference to a container image, and pulls the image if
 	// the pull policy requires that.
-	PullImage(context.Context, *connect.Request[v1.PullImageRequest]) (*connect.ServerStreamForClient[v1.PullImageResponse], error)
+	PullImage(context.Context, *v1.PullImageRequest) (*connect.ServerStreamForClient[v1.PullImageResponse], error)
 	// Removes the automatic images that no workload, app revision or volume uses.
-	PruneImages(context.Context, *connect.Request[v1.PruneImagesRequest]) (*connect.Response[v1.PruneImagesResponse], error)
+	PruneImages(context.Context, *v1.PruneImagesRequest) (*v1.PruneImagesResponse, error)
 	// Stores the project's credentials and CA certificates for a registry, replacing earlier ones.
-	SetRegistry(context.Context, *connect.Request[v1.SetRegistryRequest]) (*connect.Response[v1.SetRegistryResponse], error)
+	SetRegistry(context.Context, *v1.SetRegistryRequest) (*v1.SetRegistryResponse, error)
 	// Lists the project's registries, without their passwords.
-	ListRegistries(context.Context, *connect.Request[v1.ListRegistriesRequest]) (*connect.Response[v1.ListRegistriesResponse], error)
+	ListRegistries(context.Context, *v1.ListRegistriesRequest) (*v1.ListRegistriesResponse, error)
 	// Deletes the project's credentials and CA certificates for a registry.
-	RemoveRegistry(context.Context, *connect.Request[v1.RemoveRegistryRequest]) (*connect.Response[v1.RemoveRegistryResponse], error)
+	RemoveRegistry(context.Context, *v1.RemoveRegistryRequest) (*v1.RemoveRegistryResponse, error)
 	// Streams an image's raw data from a server that stores it. For servers only.
-	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest]) (*connect.ServerStreamForClient[v1.FetchImageResponse], error)
+	FetchImage(context.Context, *v1.FetchImageRequest) (*connect.ServerStreamForClient[v1.FetchImageResponse], error)
 	// Checks that a confined server is allowed to fetch an image. A server that caches only part of
 	// the catalog cannot decide this itself, so it calls this method on a voter before it serves
 	// FetchImage.
-	CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error)
+	CheckImageAccess(context.Context, *v1.CheckImageAccessRequest) (*v1.CheckImageAccessResponse, error)
 	// Checks whether PV GRUB can boot an image that this server stores. CreateMachine calls this
 	// method when it runs on a server that has no copy of the image.
-	CheckXenBoot(context.Context, *connect.Request[v1.CheckXenBootRequest]) (*connect.Response[v1.CheckXenBootResponse], error)
+	CheckXenBoot(context.Context, *v1.CheckXenBootRequest) (*v1.CheckXenBootResponse, error)
 }
 
 // NewImageServiceClient constructs a client for the argon.v1.ImageService service. By default, it
@@ -213,68 +213,108 @@ type imageServiceClient struct {
 }
 
 // ImportImage calls argon.v1.ImageService.ImportImage.
-func (c *imageServiceClient) ImportImage(ctx context.Context) *connect.BidiStreamForClient[v1.ImportImageRequest, v1.ImportImageResponse] {
-	return c.importImage.CallBidiStream(ctx)
+func (c *imageServiceClient) ImportImage(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.ImportImageRequest, v1.ImportImageResponse], error) {
+	return c.importImage.CallBidiStreamSimple(ctx)
 }
 
 // ListImages calls argon.v1.ImageService.ListImages.
-func (c *imageServiceClient) ListImages(ctx context.Context, req *connect.Request[v1.ListImagesRequest]) (*connect.Response[v1.ListImagesResponse], error) {
-	return c.listImages.CallUnary(ctx, req)
+func (c *imageServiceClient) ListImages(ctx context.Context, req *v1.ListImagesRequest) (*v1.ListImagesResponse, error) {
+	response, err := c.listImages.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetImage calls argon.v1.ImageService.GetImage.
-func (c *imageServiceClient) GetImage(ctx context.Context, req *connect.Request[v1.GetImageRequest]) (*connect.Response[v1.GetImageResponse], error) {
-	return c.getImage.CallUnary(ctx, req)
+func (c *imageServiceClient) GetImage(ctx context.Context, req *v1.GetImageRequest) (*v1.GetImageResponse, error) {
+	response, err := c.getImage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetImage calls argon.v1.ImageService.SetImage.
-func (c *imageServiceClient) SetImage(ctx context.Context, req *connect.Request[v1.SetImageRequest]) (*connect.Response[v1.SetImageResponse], error) {
-	return c.setImage.CallUnary(ctx, req)
+func (c *imageServiceClient) SetImage(ctx context.Context, req *v1.SetImageRequest) (*v1.SetImageResponse, error) {
+	response, err := c.setImage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveImage calls argon.v1.ImageService.RemoveImage.
-func (c *imageServiceClient) RemoveImage(ctx context.Context, req *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error) {
-	return c.removeImage.CallUnary(ctx, req)
+func (c *imageServiceClient) RemoveImage(ctx context.Context, req *v1.RemoveImageRequest) (*v1.RemoveImageResponse, error) {
+	response, err := c.removeImage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PullImage calls argon.v1.ImageService.PullImage.
-func (c *imageServiceClient) PullImage(ctx context.Context, req *connect.Request[v1.PullImageRequest]) (*connect.ServerStreamForClient[v1.PullImageResponse], error) {
-	return c.pullImage.CallServerStream(ctx, req)
+func (c *imageServiceClient) PullImage(ctx context.Context, req *v1.PullImageRequest) (*connect.ServerStreamForClient[v1.PullImageResponse], error) {
+	return c.pullImage.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // PruneImages calls argon.v1.ImageService.PruneImages.
-func (c *imageServiceClient) PruneImages(ctx context.Context, req *connect.Request[v1.PruneImagesRequest]) (*connect.Response[v1.PruneImagesResponse], error) {
-	return c.pruneImages.CallUnary(ctx, req)
+func (c *imageServiceClient) PruneImages(ctx context.Context, req *v1.PruneImagesRequest) (*v1.PruneImagesResponse, error) {
+	response, err := c.pruneImages.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetRegistry calls argon.v1.ImageService.SetRegistry.
-func (c *imageServiceClient) SetRegistry(ctx context.Context, req *connect.Request[v1.SetRegistryRequest]) (*connect.Response[v1.SetRegistryResponse], error) {
-	return c.setRegistry.CallUnary(ctx, req)
+func (c *imageServiceClient) SetRegistry(ctx context.Context, req *v1.SetRegistryRequest) (*v1.SetRegistryResponse, error) {
+	response, err := c.setRegistry.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListRegistries calls argon.v1.ImageService.ListRegistries.
-func (c *imageServiceClient) ListRegistries(ctx context.Context, req *connect.Request[v1.ListRegistriesRequest]) (*connect.Response[v1.ListRegistriesResponse], error) {
-	return c.listRegistries.CallUnary(ctx, req)
+func (c *imageServiceClient) ListRegistries(ctx context.Context, req *v1.ListRegistriesRequest) (*v1.ListRegistriesResponse, error) {
+	response, err := c.listRegistries.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveRegistry calls argon.v1.ImageService.RemoveRegistry.
-func (c *imageServiceClient) RemoveRegistry(ctx context.Context, req *connect.Request[v1.RemoveRegistryRequest]) (*connect.Response[v1.RemoveRegistryResponse], error) {
-	return c.removeRegistry.CallUnary(ctx, req)
+func (c *imageServiceClient) RemoveRegistry(ctx context.Context, req *v1.RemoveRegistryRequest) (*v1.RemoveRegistryResponse, error) {
+	response, err := c.removeRegistry.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // FetchImage calls argon.v1.ImageService.FetchImage.
-func (c *imageServiceClient) FetchImage(ctx context.Context, req *connect.Request[v1.FetchImageRequest]) (*connect.ServerStreamForClient[v1.FetchImageResponse], error) {
-	return c.fetchImage.CallServerStream(ctx, req)
+func (c *imageServiceClient) FetchImage(ctx context.Context, req *v1.FetchImageRequest) (*connect.ServerStreamForClient[v1.FetchImageResponse], error) {
+	return c.fetchImage.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // CheckImageAccess calls argon.v1.ImageService.CheckImageAccess.
-func (c *imageServiceClient) CheckImageAccess(ctx context.Context, req *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error) {
-	return c.checkImageAccess.CallUnary(ctx, req)
+func (c *imageServiceClient) CheckImageAccess(ctx context.Context, req *v1.CheckImageAccessRequest) (*v1.CheckImageAccessResponse, error) {
+	response, err := c.checkImageAccess.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CheckXenBoot calls argon.v1.ImageService.CheckXenBoot.
-func (c *imageServiceClient) CheckXenBoot(ctx context.Context, req *connect.Request[v1.CheckXenBootRequest]) (*connect.Response[v1.CheckXenBootResponse], error) {
-	return c.checkXenBoot.CallUnary(ctx, req)
+func (c *imageServiceClient) CheckXenBoot(ctx context.Context, req *v1.CheckXenBootRequest) (*v1.CheckXenBootResponse, error) {
+	response, err := c.checkXenBoot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ImageServiceHandler is an implementation of the argon.v1.ImageService service.
@@ -282,31 +322,31 @@ type ImageServiceHandler interface {
 	// Imports an image. The first message is the header, and the data follows unless the header has a
 	// URL.
 	ImportImage(context.Context, *connect.BidiStream[v1.ImportImageRequest, v1.ImportImageResponse]) error
-	ListImages(context.Context, *connect.Request[v1.ListImagesRequest]) (*connect.Response[v1.ListImagesResponse], error)
-	GetImage(context.Context, *connect.Request[v1.GetImageRequest]) (*connect.Response[v1.GetImageResponse], error)
+	ListImages(context.Context, *v1.ListImagesRequest) (*v1.ListImagesResponse, error)
+	GetImage(context.Context, *v1.GetImageRequest) (*v1.GetImageResponse, error)
 	// Changes how many servers store an image.
-	SetImage(context.Context, *connect.Request[v1.SetImageRequest]) (*connect.Response[v1.SetImageResponse], error)
-	RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error)
+	SetImage(context.Context, *v1.SetImageRequest) (*v1.SetImageResponse, error)
+	RemoveImage(context.Context, *v1.RemoveImageRequest) (*v1.RemoveImageResponse, error)
 	// Resolves an image name or a registry reference to a container image, and pulls the image if
 	// the pull policy requires that.
-	PullImage(context.Context, *connect.Request[v1.PullImageRequest], *connect.ServerStream[v1.PullImageResponse]) error
+	PullImage(context.Context, *v1.PullImageRequest, *connect.ServerStream[v1.PullImageResponse]) error
 	// Removes the automatic images that no workload, app revision or volume uses.
-	PruneImages(context.Context, *connect.Request[v1.PruneImagesRequest]) (*connect.Response[v1.PruneImagesResponse], error)
+	PruneImages(context.Context, *v1.PruneImagesRequest) (*v1.PruneImagesResponse, error)
 	// Stores the project's credentials and CA certificates for a registry, replacing earlier ones.
-	SetRegistry(context.Context, *connect.Request[v1.SetRegistryRequest]) (*connect.Response[v1.SetRegistryResponse], error)
+	SetRegistry(context.Context, *v1.SetRegistryRequest) (*v1.SetRegistryResponse, error)
 	// Lists the project's registries, without their passwords.
-	ListRegistries(context.Context, *connect.Request[v1.ListRegistriesRequest]) (*connect.Response[v1.ListRegistriesResponse], error)
+	ListRegistries(context.Context, *v1.ListRegistriesRequest) (*v1.ListRegistriesResponse, error)
 	// Deletes the project's credentials and CA certificates for a registry.
-	RemoveRegistry(context.Context, *connect.Request[v1.RemoveRegistryRequest]) (*connect.Response[v1.RemoveRegistryResponse], error)
+	RemoveRegistry(context.Context, *v1.RemoveRegistryRequest) (*v1.RemoveRegistryResponse, error)
 	// Streams an image's raw data from a server that stores it. For servers only.
-	FetchImage(context.Context, *connect.Request[v1.FetchImageRequest], *connect.ServerStream[v1.FetchImageResponse]) error
+	FetchImage(context.Context, *v1.FetchImageRequest, *connect.ServerStream[v1.FetchImageResponse]) error
 	// Checks that a confined server is allowed to fetch an image. A server that caches only part of
 	// the catalog cannot decide this itself, so it calls this method on a voter before it serves
 	// FetchImage.
-	CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error)
+	CheckImageAccess(context.Context, *v1.CheckImageAccessRequest) (*v1.CheckImageAccessResponse, error)
 	// Checks whether PV GRUB can boot an image that this server stores. CreateMachine calls this
 	// method when it runs on a server that has no copy of the image.
-	CheckXenBoot(context.Context, *connect.Request[v1.CheckXenBootRequest]) (*connect.Response[v1.CheckXenBootResponse], error)
+	CheckXenBoot(context.Context, *v1.CheckXenBootRequest) (*v1.CheckXenBootResponse, error)
 }
 
 // NewImageServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -322,73 +362,73 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(imageServiceMethods.ByName("ImportImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceListImagesHandler := connect.NewUnaryHandler(
+	imageServiceListImagesHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceListImagesProcedure,
 		svc.ListImages,
 		connect.WithSchema(imageServiceMethods.ByName("ListImages")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceGetImageHandler := connect.NewUnaryHandler(
+	imageServiceGetImageHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceGetImageProcedure,
 		svc.GetImage,
 		connect.WithSchema(imageServiceMethods.ByName("GetImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceSetImageHandler := connect.NewUnaryHandler(
+	imageServiceSetImageHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceSetImageProcedure,
 		svc.SetImage,
 		connect.WithSchema(imageServiceMethods.ByName("SetImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceRemoveImageHandler := connect.NewUnaryHandler(
+	imageServiceRemoveImageHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceRemoveImageProcedure,
 		svc.RemoveImage,
 		connect.WithSchema(imageServiceMethods.ByName("RemoveImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServicePullImageHandler := connect.NewServerStreamHandler(
+	imageServicePullImageHandler := connect.NewServerStreamHandlerSimple(
 		ImageServicePullImageProcedure,
 		svc.PullImage,
 		connect.WithSchema(imageServiceMethods.ByName("PullImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServicePruneImagesHandler := connect.NewUnaryHandler(
+	imageServicePruneImagesHandler := connect.NewUnaryHandlerSimple(
 		ImageServicePruneImagesProcedure,
 		svc.PruneImages,
 		connect.WithSchema(imageServiceMethods.ByName("PruneImages")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceSetRegistryHandler := connect.NewUnaryHandler(
+	imageServiceSetRegistryHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceSetRegistryProcedure,
 		svc.SetRegistry,
 		connect.WithSchema(imageServiceMethods.ByName("SetRegistry")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceListRegistriesHandler := connect.NewUnaryHandler(
+	imageServiceListRegistriesHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceListRegistriesProcedure,
 		svc.ListRegistries,
 		connect.WithSchema(imageServiceMethods.ByName("ListRegistries")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceRemoveRegistryHandler := connect.NewUnaryHandler(
+	imageServiceRemoveRegistryHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceRemoveRegistryProcedure,
 		svc.RemoveRegistry,
 		connect.WithSchema(imageServiceMethods.ByName("RemoveRegistry")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceFetchImageHandler := connect.NewServerStreamHandler(
+	imageServiceFetchImageHandler := connect.NewServerStreamHandlerSimple(
 		ImageServiceFetchImageProcedure,
 		svc.FetchImage,
 		connect.WithSchema(imageServiceMethods.ByName("FetchImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceCheckImageAccessHandler := connect.NewUnaryHandler(
+	imageServiceCheckImageAccessHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceCheckImageAccessProcedure,
 		svc.CheckImageAccess,
 		connect.WithSchema(imageServiceMethods.ByName("CheckImageAccess")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceCheckXenBootHandler := connect.NewUnaryHandler(
+	imageServiceCheckXenBootHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceCheckXenBootProcedure,
 		svc.CheckXenBoot,
 		connect.WithSchema(imageServiceMethods.ByName("CheckXenBoot")),
@@ -435,50 +475,50 @@ func (UnimplementedImageServiceHandler) ImportImage(context.Context, *connect.Bi
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.ImportImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) ListImages(context.Context, *connect.Request[v1.ListImagesRequest]) (*connect.Response[v1.ListImagesResponse], error) {
+func (UnimplementedImageServiceHandler) ListImages(context.Context, *v1.ListImagesRequest) (*v1.ListImagesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.ListImages is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) GetImage(context.Context, *connect.Request[v1.GetImageRequest]) (*connect.Response[v1.GetImageResponse], error) {
+func (UnimplementedImageServiceHandler) GetImage(context.Context, *v1.GetImageRequest) (*v1.GetImageResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.GetImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) SetImage(context.Context, *connect.Request[v1.SetImageRequest]) (*connect.Response[v1.SetImageResponse], error) {
+func (UnimplementedImageServiceHandler) SetImage(context.Context, *v1.SetImageRequest) (*v1.SetImageResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.SetImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) RemoveImage(context.Context, *connect.Request[v1.RemoveImageRequest]) (*connect.Response[v1.RemoveImageResponse], error) {
+func (UnimplementedImageServiceHandler) RemoveImage(context.Context, *v1.RemoveImageRequest) (*v1.RemoveImageResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.RemoveImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) PullImage(context.Context, *connect.Request[v1.PullImageRequest], *connect.ServerStream[v1.PullImageResponse]) error {
+func (UnimplementedImageServiceHandler) PullImage(context.Context, *v1.PullImageRequest, *connect.ServerStream[v1.PullImageResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.PullImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) PruneImages(context.Context, *connect.Request[v1.PruneImagesRequest]) (*connect.Response[v1.PruneImagesResponse], error) {
+func (UnimplementedImageServiceHandler) PruneImages(context.Context, *v1.PruneImagesRequest) (*v1.PruneImagesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.PruneImages is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) SetRegistry(context.Context, *connect.Request[v1.SetRegistryRequest]) (*connect.Response[v1.SetRegistryResponse], error) {
+func (UnimplementedImageServiceHandler) SetRegistry(context.Context, *v1.SetRegistryRequest) (*v1.SetRegistryResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.SetRegistry is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) ListRegistries(context.Context, *connect.Request[v1.ListRegistriesRequest]) (*connect.Response[v1.ListRegistriesResponse], error) {
+func (UnimplementedImageServiceHandler) ListRegistries(context.Context, *v1.ListRegistriesRequest) (*v1.ListRegistriesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.ListRegistries is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) RemoveRegistry(context.Context, *connect.Request[v1.RemoveRegistryRequest]) (*connect.Response[v1.RemoveRegistryResponse], error) {
+func (UnimplementedImageServiceHandler) RemoveRegistry(context.Context, *v1.RemoveRegistryRequest) (*v1.RemoveRegistryResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.RemoveRegistry is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) FetchImage(context.Context, *connect.Request[v1.FetchImageRequest], *connect.ServerStream[v1.FetchImageResponse]) error {
+func (UnimplementedImageServiceHandler) FetchImage(context.Context, *v1.FetchImageRequest, *connect.ServerStream[v1.FetchImageResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.FetchImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) CheckImageAccess(context.Context, *connect.Request[v1.CheckImageAccessRequest]) (*connect.Response[v1.CheckImageAccessResponse], error) {
+func (UnimplementedImageServiceHandler) CheckImageAccess(context.Context, *v1.CheckImageAccessRequest) (*v1.CheckImageAccessResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.CheckImageAccess is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) CheckXenBoot(context.Context, *connect.Request[v1.CheckXenBootRequest]) (*connect.Response[v1.CheckXenBootResponse], error) {
+func (UnimplementedImageServiceHandler) CheckXenBoot(context.Context, *v1.CheckXenBootRequest) (*v1.CheckXenBootResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.CheckXenBoot is not implemented"))
 }

@@ -127,69 +127,69 @@ const (
 
 // MachineServiceClient is a client for the argon.v1.MachineService service.
 type MachineServiceClient interface {
-	CreateMachine(context.Context, *connect.Request[v1.CreateMachineRequest]) (*connect.Response[v1.CreateMachineResponse], error)
-	ListMachines(context.Context, *connect.Request[v1.ListMachinesRequest]) (*connect.Response[v1.ListMachinesResponse], error)
-	GetMachine(context.Context, *connect.Request[v1.GetMachineRequest]) (*connect.Response[v1.GetMachineResponse], error)
+	CreateMachine(context.Context, *v1.CreateMachineRequest) (*v1.CreateMachineResponse, error)
+	ListMachines(context.Context, *v1.ListMachinesRequest) (*v1.ListMachinesResponse, error)
+	GetMachine(context.Context, *v1.GetMachineRequest) (*v1.GetMachineResponse, error)
 	// Streams the machine's current state and every later change. The stream ends with not_found when
 	// the machine is removed.
-	WatchMachine(context.Context, *connect.Request[v1.WatchMachineRequest]) (*connect.ServerStreamForClient[v1.WatchMachineResponse], error)
-	StartMachine(context.Context, *connect.Request[v1.StartMachineRequest]) (*connect.Response[v1.StartMachineResponse], error)
-	StopMachine(context.Context, *connect.Request[v1.StopMachineRequest]) (*connect.Response[v1.StopMachineResponse], error)
-	RemoveMachine(context.Context, *connect.Request[v1.RemoveMachineRequest]) (*connect.Response[v1.RemoveMachineResponse], error)
+	WatchMachine(context.Context, *v1.WatchMachineRequest) (*connect.ServerStreamForClient[v1.WatchMachineResponse], error)
+	StartMachine(context.Context, *v1.StartMachineRequest) (*v1.StartMachineResponse, error)
+	StopMachine(context.Context, *v1.StopMachineRequest) (*v1.StopMachineResponse, error)
+	RemoveMachine(context.Context, *v1.RemoveMachineRequest) (*v1.RemoveMachineResponse, error)
 	// Live-migrates a machine to another server. It returns once the request is recorded.
-	MigrateMachine(context.Context, *connect.Request[v1.MigrateMachineRequest]) (*connect.Response[v1.MigrateMachineResponse], error)
+	MigrateMachine(context.Context, *v1.MigrateMachineRequest) (*v1.MigrateMachineResponse, error)
 	// Cancels a live migration. It returns once the request is recorded.
-	CancelMigration(context.Context, *connect.Request[v1.CancelMigrationRequest]) (*connect.Response[v1.CancelMigrationResponse], error)
+	CancelMigration(context.Context, *v1.CancelMigrationRequest) (*v1.CancelMigrationResponse, error)
 	// Replaces a machine's cloud-init data. The change takes effect at the next start.
-	SetCloudInit(context.Context, *connect.Request[v1.SetCloudInitRequest]) (*connect.Response[v1.SetCloudInitResponse], error)
+	SetCloudInit(context.Context, *v1.SetCloudInitRequest) (*v1.SetCloudInitResponse, error)
 	// Changes a machine's configuration, and returns the changes that take effect only at the next
 	// start.
-	SetMachine(context.Context, *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error)
+	SetMachine(context.Context, *v1.SetMachineRequest) (*v1.SetMachineResponse, error)
 	// Pauses a machine's vCPUs and keeps its memory. It returns once the request is recorded.
-	PauseMachine(context.Context, *connect.Request[v1.PauseMachineRequest]) (*connect.Response[v1.PauseMachineResponse], error)
+	PauseMachine(context.Context, *v1.PauseMachineRequest) (*v1.PauseMachineResponse, error)
 	// Continues a paused machine. It returns once the request is recorded.
-	UnpauseMachine(context.Context, *connect.Request[v1.UnpauseMachineRequest]) (*connect.Response[v1.UnpauseMachineResponse], error)
+	UnpauseMachine(context.Context, *v1.UnpauseMachineRequest) (*v1.UnpauseMachineResponse, error)
 	// Hard-resets a machine. The guest reboots without shutting down.
-	ResetMachine(context.Context, *connect.Request[v1.ResetMachineRequest]) (*connect.Response[v1.ResetMachineResponse], error)
+	ResetMachine(context.Context, *v1.ResetMachineRequest) (*v1.ResetMachineResponse, error)
 	// Stops a machine and starts it again. It returns once the request is recorded.
-	RestartMachine(context.Context, *connect.Request[v1.RestartMachineRequest]) (*connect.Response[v1.RestartMachineResponse], error)
+	RestartMachine(context.Context, *v1.RestartMachineRequest) (*v1.RestartMachineResponse, error)
 	// Creates a machine from copies of another machine's disks.
-	CopyMachine(context.Context, *connect.Request[v1.CopyMachineRequest]) (*connect.Response[v1.CopyMachineResponse], error)
+	CopyMachine(context.Context, *v1.CopyMachineRequest) (*v1.CopyMachineResponse, error)
 	// Takes a checkpoint. It returns once the checkpoint is ready or has failed.
-	CheckpointMachine(context.Context, *connect.Request[v1.CheckpointMachineRequest]) (*connect.Response[v1.CheckpointMachineResponse], error)
+	CheckpointMachine(context.Context, *v1.CheckpointMachineRequest) (*v1.CheckpointMachineResponse, error)
 	// Suspends a machine. It returns once the memory is saved in the store and freed on the server.
-	SuspendMachine(context.Context, *connect.Request[v1.SuspendMachineRequest]) (*connect.Response[v1.SuspendMachineResponse], error)
+	SuspendMachine(context.Context, *v1.SuspendMachineRequest) (*v1.SuspendMachineResponse, error)
 	// Resumes a machine from suspension or from a checkpoint. It returns once the request is recorded.
-	ResumeMachine(context.Context, *connect.Request[v1.ResumeMachineRequest]) (*connect.Response[v1.ResumeMachineResponse], error)
+	ResumeMachine(context.Context, *v1.ResumeMachineRequest) (*v1.ResumeMachineResponse, error)
 	// Creates a machine that resumes from another machine's checkpoint.
-	CloneMachine(context.Context, *connect.Request[v1.CloneMachineRequest]) (*connect.Response[v1.CloneMachineResponse], error)
+	CloneMachine(context.Context, *v1.CloneMachineRequest) (*v1.CloneMachineResponse, error)
 	// Connects to the serial console. It can be called on any server. The first message names the
 	// machine.
-	Console(context.Context) *connect.BidiStreamForClient[v1.ConsoleRequest, v1.ConsoleResponse]
+	Console(context.Context) (*connect.BidiStreamForClientSimple[v1.ConsoleRequest, v1.ConsoleResponse], error)
 	// Returns the last console output of a machine that is not running, at most 64 KiB.
-	ReadConsoleLog(context.Context, *connect.Request[v1.ReadConsoleLogRequest]) (*connect.Response[v1.ReadConsoleLogResponse], error)
+	ReadConsoleLog(context.Context, *v1.ReadConsoleLogRequest) (*v1.ReadConsoleLogResponse, error)
 	// Connects to the screen, keyboard and pointer over VNC (RFC 6143). It can be called on any server.
 	// The first message names the machine. Browsers use the WebSocket at /vnc?machine=NAME.
-	Display(context.Context) *connect.BidiStreamForClient[v1.DisplayRequest, v1.DisplayResponse]
+	Display(context.Context) (*connect.BidiStreamForClientSimple[v1.DisplayRequest, v1.DisplayResponse], error)
 	// Streams a screenshot as a PNG in chunks.
-	Screenshot(context.Context, *connect.Request[v1.ScreenshotRequest]) (*connect.ServerStreamForClient[v1.ScreenshotResponse], error)
+	Screenshot(context.Context, *v1.ScreenshotRequest) (*connect.ServerStreamForClient[v1.ScreenshotResponse], error)
 	// Freezes the guest's file systems through the guest agent, and responds once they are frozen. They
 	// stay frozen until the caller ends the call, for at most 30 s.
-	QuiesceMachine(context.Context, *connect.Request[v1.QuiesceMachineRequest]) (*connect.ServerStreamForClient[v1.QuiesceMachineResponse], error)
+	QuiesceMachine(context.Context, *v1.QuiesceMachineRequest) (*connect.ServerStreamForClient[v1.QuiesceMachineResponse], error)
 	// Creates a machine from external disk files. The first message describes the machine. Each file
 	// follows as a header and then its data.
-	ImportMachine(context.Context) *connect.BidiStreamForClient[v1.ImportMachineRequest, v1.ImportMachineResponse]
+	ImportMachine(context.Context) (*connect.BidiStreamForClientSimple[v1.ImportMachineRequest, v1.ImportMachineResponse], error)
 	// Exports a stopped machine's disks as one file.
-	ExportMachine(context.Context, *connect.Request[v1.ExportMachineRequest]) (*connect.ServerStreamForClient[v1.ExportMachineResponse], error)
+	ExportMachine(context.Context, *v1.ExportMachineRequest) (*connect.ServerStreamForClient[v1.ExportMachineResponse], error)
 	// Creates a machine whose boot disk is cloned from the image at a URL. The image is imported
 	// first, unless an existing image came from that URL. An imported image is kept even if the
 	// machine cannot be created.
-	CreateMachineFromUrl(context.Context, *connect.Request[v1.CreateMachineFromUrlRequest]) (*connect.ServerStreamForClient[v1.CreateMachineFromUrlResponse], error)
+	CreateMachineFromUrl(context.Context, *v1.CreateMachineFromUrlRequest) (*connect.ServerStreamForClient[v1.CreateMachineFromUrlResponse], error)
 	// Converts a Proxmox VE, libvirt or Incus machine definition to a spec for CreateMachine or
 	// ImportMachine. It changes nothing, and never opens a path or URL that the definition names.
-	ConvertMachineDefinition(context.Context, *connect.Request[v1.ConvertMachineDefinitionRequest]) (*connect.Response[v1.ConvertMachineDefinitionResponse], error)
+	ConvertMachineDefinition(context.Context, *v1.ConvertMachineDefinitionRequest) (*v1.ConvertMachineDefinitionResponse, error)
 	// Reports for each server whether a machine can be live-migrated to it.
-	ListMigrationTargets(context.Context, *connect.Request[v1.ListMigrationTargetsRequest]) (*connect.Response[v1.ListMigrationTargetsResponse], error)
+	ListMigrationTargets(context.Context, *v1.ListMigrationTargetsRequest) (*v1.ListMigrationTargetsResponse, error)
 }
 
 // NewMachineServiceClient constructs a client for the argon.v1.MachineService service. By default,
@@ -421,220 +421,308 @@ type machineServiceClient struct {
 }
 
 // CreateMachine calls argon.v1.MachineService.CreateMachine.
-func (c *machineServiceClient) CreateMachine(ctx context.Context, req *connect.Request[v1.CreateMachineRequest]) (*connect.Response[v1.CreateMachineResponse], error) {
-	return c.createMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) CreateMachine(ctx context.Context, req *v1.CreateMachineRequest) (*v1.CreateMachineResponse, error) {
+	response, err := c.createMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListMachines calls argon.v1.MachineService.ListMachines.
-func (c *machineServiceClient) ListMachines(ctx context.Context, req *connect.Request[v1.ListMachinesRequest]) (*connect.Response[v1.ListMachinesResponse], error) {
-	return c.listMachines.CallUnary(ctx, req)
+func (c *machineServiceClient) ListMachines(ctx context.Context, req *v1.ListMachinesRequest) (*v1.ListMachinesResponse, error) {
+	response, err := c.listMachines.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetMachine calls argon.v1.MachineService.GetMachine.
-func (c *machineServiceClient) GetMachine(ctx context.Context, req *connect.Request[v1.GetMachineRequest]) (*connect.Response[v1.GetMachineResponse], error) {
-	return c.getMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) GetMachine(ctx context.Context, req *v1.GetMachineRequest) (*v1.GetMachineResponse, error) {
+	response, err := c.getMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WatchMachine calls argon.v1.MachineService.WatchMachine.
-func (c *machineServiceClient) WatchMachine(ctx context.Context, req *connect.Request[v1.WatchMachineRequest]) (*connect.ServerStreamForClient[v1.WatchMachineResponse], error) {
-	return c.watchMachine.CallServerStream(ctx, req)
+func (c *machineServiceClient) WatchMachine(ctx context.Context, req *v1.WatchMachineRequest) (*connect.ServerStreamForClient[v1.WatchMachineResponse], error) {
+	return c.watchMachine.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // StartMachine calls argon.v1.MachineService.StartMachine.
-func (c *machineServiceClient) StartMachine(ctx context.Context, req *connect.Request[v1.StartMachineRequest]) (*connect.Response[v1.StartMachineResponse], error) {
-	return c.startMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) StartMachine(ctx context.Context, req *v1.StartMachineRequest) (*v1.StartMachineResponse, error) {
+	response, err := c.startMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StopMachine calls argon.v1.MachineService.StopMachine.
-func (c *machineServiceClient) StopMachine(ctx context.Context, req *connect.Request[v1.StopMachineRequest]) (*connect.Response[v1.StopMachineResponse], error) {
-	return c.stopMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) StopMachine(ctx context.Context, req *v1.StopMachineRequest) (*v1.StopMachineResponse, error) {
+	response, err := c.stopMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveMachine calls argon.v1.MachineService.RemoveMachine.
-func (c *machineServiceClient) RemoveMachine(ctx context.Context, req *connect.Request[v1.RemoveMachineRequest]) (*connect.Response[v1.RemoveMachineResponse], error) {
-	return c.removeMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) RemoveMachine(ctx context.Context, req *v1.RemoveMachineRequest) (*v1.RemoveMachineResponse, error) {
+	response, err := c.removeMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // MigrateMachine calls argon.v1.MachineService.MigrateMachine.
-func (c *machineServiceClient) MigrateMachine(ctx context.Context, req *connect.Request[v1.MigrateMachineRequest]) (*connect.Response[v1.MigrateMachineResponse], error) {
-	return c.migrateMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) MigrateMachine(ctx context.Context, req *v1.MigrateMachineRequest) (*v1.MigrateMachineResponse, error) {
+	response, err := c.migrateMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CancelMigration calls argon.v1.MachineService.CancelMigration.
-func (c *machineServiceClient) CancelMigration(ctx context.Context, req *connect.Request[v1.CancelMigrationRequest]) (*connect.Response[v1.CancelMigrationResponse], error) {
-	return c.cancelMigration.CallUnary(ctx, req)
+func (c *machineServiceClient) CancelMigration(ctx context.Context, req *v1.CancelMigrationRequest) (*v1.CancelMigrationResponse, error) {
+	response, err := c.cancelMigration.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetCloudInit calls argon.v1.MachineService.SetCloudInit.
-func (c *machineServiceClient) SetCloudInit(ctx context.Context, req *connect.Request[v1.SetCloudInitRequest]) (*connect.Response[v1.SetCloudInitResponse], error) {
-	return c.setCloudInit.CallUnary(ctx, req)
+func (c *machineServiceClient) SetCloudInit(ctx context.Context, req *v1.SetCloudInitRequest) (*v1.SetCloudInitResponse, error) {
+	response, err := c.setCloudInit.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetMachine calls argon.v1.MachineService.SetMachine.
-func (c *machineServiceClient) SetMachine(ctx context.Context, req *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error) {
-	return c.setMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) SetMachine(ctx context.Context, req *v1.SetMachineRequest) (*v1.SetMachineResponse, error) {
+	response, err := c.setMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PauseMachine calls argon.v1.MachineService.PauseMachine.
-func (c *machineServiceClient) PauseMachine(ctx context.Context, req *connect.Request[v1.PauseMachineRequest]) (*connect.Response[v1.PauseMachineResponse], error) {
-	return c.pauseMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) PauseMachine(ctx context.Context, req *v1.PauseMachineRequest) (*v1.PauseMachineResponse, error) {
+	response, err := c.pauseMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UnpauseMachine calls argon.v1.MachineService.UnpauseMachine.
-func (c *machineServiceClient) UnpauseMachine(ctx context.Context, req *connect.Request[v1.UnpauseMachineRequest]) (*connect.Response[v1.UnpauseMachineResponse], error) {
-	return c.unpauseMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) UnpauseMachine(ctx context.Context, req *v1.UnpauseMachineRequest) (*v1.UnpauseMachineResponse, error) {
+	response, err := c.unpauseMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResetMachine calls argon.v1.MachineService.ResetMachine.
-func (c *machineServiceClient) ResetMachine(ctx context.Context, req *connect.Request[v1.ResetMachineRequest]) (*connect.Response[v1.ResetMachineResponse], error) {
-	return c.resetMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) ResetMachine(ctx context.Context, req *v1.ResetMachineRequest) (*v1.ResetMachineResponse, error) {
+	response, err := c.resetMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RestartMachine calls argon.v1.MachineService.RestartMachine.
-func (c *machineServiceClient) RestartMachine(ctx context.Context, req *connect.Request[v1.RestartMachineRequest]) (*connect.Response[v1.RestartMachineResponse], error) {
-	return c.restartMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) RestartMachine(ctx context.Context, req *v1.RestartMachineRequest) (*v1.RestartMachineResponse, error) {
+	response, err := c.restartMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CopyMachine calls argon.v1.MachineService.CopyMachine.
-func (c *machineServiceClient) CopyMachine(ctx context.Context, req *connect.Request[v1.CopyMachineRequest]) (*connect.Response[v1.CopyMachineResponse], error) {
-	return c.copyMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) CopyMachine(ctx context.Context, req *v1.CopyMachineRequest) (*v1.CopyMachineResponse, error) {
+	response, err := c.copyMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CheckpointMachine calls argon.v1.MachineService.CheckpointMachine.
-func (c *machineServiceClient) CheckpointMachine(ctx context.Context, req *connect.Request[v1.CheckpointMachineRequest]) (*connect.Response[v1.CheckpointMachineResponse], error) {
-	return c.checkpointMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) CheckpointMachine(ctx context.Context, req *v1.CheckpointMachineRequest) (*v1.CheckpointMachineResponse, error) {
+	response, err := c.checkpointMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SuspendMachine calls argon.v1.MachineService.SuspendMachine.
-func (c *machineServiceClient) SuspendMachine(ctx context.Context, req *connect.Request[v1.SuspendMachineRequest]) (*connect.Response[v1.SuspendMachineResponse], error) {
-	return c.suspendMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) SuspendMachine(ctx context.Context, req *v1.SuspendMachineRequest) (*v1.SuspendMachineResponse, error) {
+	response, err := c.suspendMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResumeMachine calls argon.v1.MachineService.ResumeMachine.
-func (c *machineServiceClient) ResumeMachine(ctx context.Context, req *connect.Request[v1.ResumeMachineRequest]) (*connect.Response[v1.ResumeMachineResponse], error) {
-	return c.resumeMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) ResumeMachine(ctx context.Context, req *v1.ResumeMachineRequest) (*v1.ResumeMachineResponse, error) {
+	response, err := c.resumeMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CloneMachine calls argon.v1.MachineService.CloneMachine.
-func (c *machineServiceClient) CloneMachine(ctx context.Context, req *connect.Request[v1.CloneMachineRequest]) (*connect.Response[v1.CloneMachineResponse], error) {
-	return c.cloneMachine.CallUnary(ctx, req)
+func (c *machineServiceClient) CloneMachine(ctx context.Context, req *v1.CloneMachineRequest) (*v1.CloneMachineResponse, error) {
+	response, err := c.cloneMachine.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Console calls argon.v1.MachineService.Console.
-func (c *machineServiceClient) Console(ctx context.Context) *connect.BidiStreamForClient[v1.ConsoleRequest, v1.ConsoleResponse] {
-	return c.console.CallBidiStream(ctx)
+func (c *machineServiceClient) Console(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.ConsoleRequest, v1.ConsoleResponse], error) {
+	return c.console.CallBidiStreamSimple(ctx)
 }
 
 // ReadConsoleLog calls argon.v1.MachineService.ReadConsoleLog.
-func (c *machineServiceClient) ReadConsoleLog(ctx context.Context, req *connect.Request[v1.ReadConsoleLogRequest]) (*connect.Response[v1.ReadConsoleLogResponse], error) {
-	return c.readConsoleLog.CallUnary(ctx, req)
+func (c *machineServiceClient) ReadConsoleLog(ctx context.Context, req *v1.ReadConsoleLogRequest) (*v1.ReadConsoleLogResponse, error) {
+	response, err := c.readConsoleLog.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Display calls argon.v1.MachineService.Display.
-func (c *machineServiceClient) Display(ctx context.Context) *connect.BidiStreamForClient[v1.DisplayRequest, v1.DisplayResponse] {
-	return c.display.CallBidiStream(ctx)
+func (c *machineServiceClient) Display(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.DisplayRequest, v1.DisplayResponse], error) {
+	return c.display.CallBidiStreamSimple(ctx)
 }
 
 // Screenshot calls argon.v1.MachineService.Screenshot.
-func (c *machineServiceClient) Screenshot(ctx context.Context, req *connect.Request[v1.ScreenshotRequest]) (*connect.ServerStreamForClient[v1.ScreenshotResponse], error) {
-	return c.screenshot.CallServerStream(ctx, req)
+func (c *machineServiceClient) Screenshot(ctx context.Context, req *v1.ScreenshotRequest) (*connect.ServerStreamForClient[v1.ScreenshotResponse], error) {
+	return c.screenshot.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // QuiesceMachine calls argon.v1.MachineService.QuiesceMachine.
-func (c *machineServiceClient) QuiesceMachine(ctx context.Context, req *connect.Request[v1.QuiesceMachineRequest]) (*connect.ServerStreamForClient[v1.QuiesceMachineResponse], error) {
-	return c.quiesceMachine.CallServerStream(ctx, req)
+func (c *machineServiceClient) QuiesceMachine(ctx context.Context, req *v1.QuiesceMachineRequest) (*connect.ServerStreamForClient[v1.QuiesceMachineResponse], error) {
+	return c.quiesceMachine.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ImportMachine calls argon.v1.MachineService.ImportMachine.
-func (c *machineServiceClient) ImportMachine(ctx context.Context) *connect.BidiStreamForClient[v1.ImportMachineRequest, v1.ImportMachineResponse] {
-	return c.importMachine.CallBidiStream(ctx)
+func (c *machineServiceClient) ImportMachine(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.ImportMachineRequest, v1.ImportMachineResponse], error) {
+	return c.importMachine.CallBidiStreamSimple(ctx)
 }
 
 // ExportMachine calls argon.v1.MachineService.ExportMachine.
-func (c *machineServiceClient) ExportMachine(ctx context.Context, req *connect.Request[v1.ExportMachineRequest]) (*connect.ServerStreamForClient[v1.ExportMachineResponse], error) {
-	return c.exportMachine.CallServerStream(ctx, req)
+func (c *machineServiceClient) ExportMachine(ctx context.Context, req *v1.ExportMachineRequest) (*connect.ServerStreamForClient[v1.ExportMachineResponse], error) {
+	return c.exportMachine.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // CreateMachineFromUrl calls argon.v1.MachineService.CreateMachineFromUrl.
-func (c *machineServiceClient) CreateMachineFromUrl(ctx context.Context, req *connect.Request[v1.CreateMachineFromUrlRequest]) (*connect.ServerStreamForClient[v1.CreateMachineFromUrlResponse], error) {
-	return c.createMachineFromUrl.CallServerStream(ctx, req)
+func (c *machineServiceClient) CreateMachineFromUrl(ctx context.Context, req *v1.CreateMachineFromUrlRequest) (*connect.ServerStreamForClient[v1.CreateMachineFromUrlResponse], error) {
+	return c.createMachineFromUrl.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ConvertMachineDefinition calls argon.v1.MachineService.ConvertMachineDefinition.
-func (c *machineServiceClient) ConvertMachineDefinition(ctx context.Context, req *connect.Request[v1.ConvertMachineDefinitionRequest]) (*connect.Response[v1.ConvertMachineDefinitionResponse], error) {
-	return c.convertMachineDefinition.CallUnary(ctx, req)
+func (c *machineServiceClient) ConvertMachineDefinition(ctx context.Context, req *v1.ConvertMachineDefinitionRequest) (*v1.ConvertMachineDefinitionResponse, error) {
+	response, err := c.convertMachineDefinition.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListMigrationTargets calls argon.v1.MachineService.ListMigrationTargets.
-func (c *machineServiceClient) ListMigrationTargets(ctx context.Context, req *connect.Request[v1.ListMigrationTargetsRequest]) (*connect.Response[v1.ListMigrationTargetsResponse], error) {
-	return c.listMigrationTargets.CallUnary(ctx, req)
+func (c *machineServiceClient) ListMigrationTargets(ctx context.Context, req *v1.ListMigrationTargetsRequest) (*v1.ListMigrationTargetsResponse, error) {
+	response, err := c.listMigrationTargets.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // MachineServiceHandler is an implementation of the argon.v1.MachineService service.
 type MachineServiceHandler interface {
-	CreateMachine(context.Context, *connect.Request[v1.CreateMachineRequest]) (*connect.Response[v1.CreateMachineResponse], error)
-	ListMachines(context.Context, *connect.Request[v1.ListMachinesRequest]) (*connect.Response[v1.ListMachinesResponse], error)
-	GetMachine(context.Context, *connect.Request[v1.GetMachineRequest]) (*connect.Response[v1.GetMachineResponse], error)
+	CreateMachine(context.Context, *v1.CreateMachineRequest) (*v1.CreateMachineResponse, error)
+	ListMachines(context.Context, *v1.ListMachinesRequest) (*v1.ListMachinesResponse, error)
+	GetMachine(context.Context, *v1.GetMachineRequest) (*v1.GetMachineResponse, error)
 	// Streams the machine's current state and every later change. The stream ends with not_found when
 	// the machine is removed.
-	WatchMachine(context.Context, *connect.Request[v1.WatchMachineRequest], *connect.ServerStream[v1.WatchMachineResponse]) error
-	StartMachine(context.Context, *connect.Request[v1.StartMachineRequest]) (*connect.Response[v1.StartMachineResponse], error)
-	StopMachine(context.Context, *connect.Request[v1.StopMachineRequest]) (*connect.Response[v1.StopMachineResponse], error)
-	RemoveMachine(context.Context, *connect.Request[v1.RemoveMachineRequest]) (*connect.Response[v1.RemoveMachineResponse], error)
+	WatchMachine(context.Context, *v1.WatchMachineRequest, *connect.ServerStream[v1.WatchMachineResponse]) error
+	StartMachine(context.Context, *v1.StartMachineRequest) (*v1.StartMachineResponse, error)
+	StopMachine(context.Context, *v1.StopMachineRequest) (*v1.StopMachineResponse, error)
+	RemoveMachine(context.Context, *v1.RemoveMachineRequest) (*v1.RemoveMachineResponse, error)
 	// Live-migrates a machine to another server. It returns once the request is recorded.
-	MigrateMachine(context.Context, *connect.Request[v1.MigrateMachineRequest]) (*connect.Response[v1.MigrateMachineResponse], error)
+	MigrateMachine(context.Context, *v1.MigrateMachineRequest) (*v1.MigrateMachineResponse, error)
 	// Cancels a live migration. It returns once the request is recorded.
-	CancelMigration(context.Context, *connect.Request[v1.CancelMigrationRequest]) (*connect.Response[v1.CancelMigrationResponse], error)
+	CancelMigration(context.Context, *v1.CancelMigrationRequest) (*v1.CancelMigrationResponse, error)
 	// Replaces a machine's cloud-init data. The change takes effect at the next start.
-	SetCloudInit(context.Context, *connect.Request[v1.SetCloudInitRequest]) (*connect.Response[v1.SetCloudInitResponse], error)
+	SetCloudInit(context.Context, *v1.SetCloudInitRequest) (*v1.SetCloudInitResponse, error)
 	// Changes a machine's configuration, and returns the changes that take effect only at the next
 	// start.
-	SetMachine(context.Context, *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error)
+	SetMachine(context.Context, *v1.SetMachineRequest) (*v1.SetMachineResponse, error)
 	// Pauses a machine's vCPUs and keeps its memory. It returns once the request is recorded.
-	PauseMachine(context.Context, *connect.Request[v1.PauseMachineRequest]) (*connect.Response[v1.PauseMachineResponse], error)
+	PauseMachine(context.Context, *v1.PauseMachineRequest) (*v1.PauseMachineResponse, error)
 	// Continues a paused machine. It returns once the request is recorded.
-	UnpauseMachine(context.Context, *connect.Request[v1.UnpauseMachineRequest]) (*connect.Response[v1.UnpauseMachineResponse], error)
+	UnpauseMachine(context.Context, *v1.UnpauseMachineRequest) (*v1.UnpauseMachineResponse, error)
 	// Hard-resets a machine. The guest reboots without shutting down.
-	ResetMachine(context.Context, *connect.Request[v1.ResetMachineRequest]) (*connect.Response[v1.ResetMachineResponse], error)
+	ResetMachine(context.Context, *v1.ResetMachineRequest) (*v1.ResetMachineResponse, error)
 	// Stops a machine and starts it again. It returns once the request is recorded.
-	RestartMachine(context.Context, *connect.Request[v1.RestartMachineRequest]) (*connect.Response[v1.RestartMachineResponse], error)
+	RestartMachine(context.Context, *v1.RestartMachineRequest) (*v1.RestartMachineResponse, error)
 	// Creates a machine from copies of another machine's disks.
-	CopyMachine(context.Context, *connect.Request[v1.CopyMachineRequest]) (*connect.Response[v1.CopyMachineResponse], error)
+	CopyMachine(context.Context, *v1.CopyMachineRequest) (*v1.CopyMachineResponse, error)
 	// Takes a checkpoint. It returns once the checkpoint is ready or has failed.
-	CheckpointMachine(context.Context, *connect.Request[v1.CheckpointMachineRequest]) (*connect.Response[v1.CheckpointMachineResponse], error)
+	CheckpointMachine(context.Context, *v1.CheckpointMachineRequest) (*v1.CheckpointMachineResponse, error)
 	// Suspends a machine. It returns once the memory is saved in the store and freed on the server.
-	SuspendMachine(context.Context, *connect.Request[v1.SuspendMachineRequest]) (*connect.Response[v1.SuspendMachineResponse], error)
+	SuspendMachine(context.Context, *v1.SuspendMachineRequest) (*v1.SuspendMachineResponse, error)
 	// Resumes a machine from suspension or from a checkpoint. It returns once the request is recorded.
-	ResumeMachine(context.Context, *connect.Request[v1.ResumeMachineRequest]) (*connect.Response[v1.ResumeMachineResponse], error)
+	ResumeMachine(context.Context, *v1.ResumeMachineRequest) (*v1.ResumeMachineResponse, error)
 	// Creates a machine that resumes from another machine's checkpoint.
-	CloneMachine(context.Context, *connect.Request[v1.CloneMachineRequest]) (*connect.Response[v1.CloneMachineResponse], error)
+	CloneMachine(context.Context, *v1.CloneMachineRequest) (*v1.CloneMachineResponse, error)
 	// Connects to the serial console. It can be called on any server. The first message names the
 	// machine.
 	Console(context.Context, *connect.BidiStream[v1.ConsoleRequest, v1.ConsoleResponse]) error
 	// Returns the last console output of a machine that is not running, at most 64 KiB.
-	ReadConsoleLog(context.Context, *connect.Request[v1.ReadConsoleLogRequest]) (*connect.Response[v1.ReadConsoleLogResponse], error)
+	ReadConsoleLog(context.Context, *v1.ReadConsoleLogRequest) (*v1.ReadConsoleLogResponse, error)
 	// Connects to the screen, keyboard and pointer over VNC (RFC 6143). It can be called on any server.
 	// The first message names the machine. Browsers use the WebSocket at /vnc?machine=NAME.
 	Display(context.Context, *connect.BidiStream[v1.DisplayRequest, v1.DisplayResponse]) error
 	// Streams a screenshot as a PNG in chunks.
-	Screenshot(context.Context, *connect.Request[v1.ScreenshotRequest], *connect.ServerStream[v1.ScreenshotResponse]) error
+	Screenshot(context.Context, *v1.ScreenshotRequest, *connect.ServerStream[v1.ScreenshotResponse]) error
 	// Freezes the guest's file systems through the guest agent, and responds once they are frozen. They
 	// stay frozen until the caller ends the call, for at most 30 s.
-	QuiesceMachine(context.Context, *connect.Request[v1.QuiesceMachineRequest], *connect.ServerStream[v1.QuiesceMachineResponse]) error
+	QuiesceMachine(context.Context, *v1.QuiesceMachineRequest, *connect.ServerStream[v1.QuiesceMachineResponse]) error
 	// Creates a machine from external disk files. The first message describes the machine. Each file
 	// follows as a header and then its data.
 	ImportMachine(context.Context, *connect.BidiStream[v1.ImportMachineRequest, v1.ImportMachineResponse]) error
 	// Exports a stopped machine's disks as one file.
-	ExportMachine(context.Context, *connect.Request[v1.ExportMachineRequest], *connect.ServerStream[v1.ExportMachineResponse]) error
+	ExportMachine(context.Context, *v1.ExportMachineRequest, *connect.ServerStream[v1.ExportMachineResponse]) error
 	// Creates a machine whose boot disk is cloned from the image at a URL. The image is imported
 	// first, unless an existing image came from that URL. An imported image is kept even if the
 	// machine cannot be created.
-	CreateMachineFromUrl(context.Context, *connect.Request[v1.CreateMachineFromUrlRequest], *connect.ServerStream[v1.CreateMachineFromUrlResponse]) error
+	CreateMachineFromUrl(context.Context, *v1.CreateMachineFromUrlRequest, *connect.ServerStream[v1.CreateMachineFromUrlResponse]) error
 	// Converts a Proxmox VE, libvirt or Incus machine definition to a spec for CreateMachine or
 	// ImportMachine. It changes nothing, and never opens a path or URL that the definition names.
-	ConvertMachineDefinition(context.Context, *connect.Request[v1.ConvertMachineDefinitionRequest]) (*connect.Response[v1.ConvertMachineDefinitionResponse], error)
+	ConvertMachineDefinition(context.Context, *v1.ConvertMachineDefinitionRequest) (*v1.ConvertMachineDefinitionResponse, error)
 	// Reports for each server whether a machine can be live-migrated to it.
-	ListMigrationTargets(context.Context, *connect.Request[v1.ListMigrationTargetsRequest]) (*connect.Response[v1.ListMigrationTargetsResponse], error)
+	ListMigrationTargets(context.Context, *v1.ListMigrationTargetsRequest) (*v1.ListMigrationTargetsResponse, error)
 }
 
 // NewMachineServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -644,121 +732,121 @@ type MachineServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	machineServiceMethods := v1.File_argon_v1_machine_service_proto.Services().ByName("MachineService").Methods()
-	machineServiceCreateMachineHandler := connect.NewUnaryHandler(
+	machineServiceCreateMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceCreateMachineProcedure,
 		svc.CreateMachine,
 		connect.WithSchema(machineServiceMethods.ByName("CreateMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceListMachinesHandler := connect.NewUnaryHandler(
+	machineServiceListMachinesHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceListMachinesProcedure,
 		svc.ListMachines,
 		connect.WithSchema(machineServiceMethods.ByName("ListMachines")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceGetMachineHandler := connect.NewUnaryHandler(
+	machineServiceGetMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceGetMachineProcedure,
 		svc.GetMachine,
 		connect.WithSchema(machineServiceMethods.ByName("GetMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceWatchMachineHandler := connect.NewServerStreamHandler(
+	machineServiceWatchMachineHandler := connect.NewServerStreamHandlerSimple(
 		MachineServiceWatchMachineProcedure,
 		svc.WatchMachine,
 		connect.WithSchema(machineServiceMethods.ByName("WatchMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceStartMachineHandler := connect.NewUnaryHandler(
+	machineServiceStartMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceStartMachineProcedure,
 		svc.StartMachine,
 		connect.WithSchema(machineServiceMethods.ByName("StartMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceStopMachineHandler := connect.NewUnaryHandler(
+	machineServiceStopMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceStopMachineProcedure,
 		svc.StopMachine,
 		connect.WithSchema(machineServiceMethods.ByName("StopMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceRemoveMachineHandler := connect.NewUnaryHandler(
+	machineServiceRemoveMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceRemoveMachineProcedure,
 		svc.RemoveMachine,
 		connect.WithSchema(machineServiceMethods.ByName("RemoveMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceMigrateMachineHandler := connect.NewUnaryHandler(
+	machineServiceMigrateMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceMigrateMachineProcedure,
 		svc.MigrateMachine,
 		connect.WithSchema(machineServiceMethods.ByName("MigrateMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceCancelMigrationHandler := connect.NewUnaryHandler(
+	machineServiceCancelMigrationHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceCancelMigrationProcedure,
 		svc.CancelMigration,
 		connect.WithSchema(machineServiceMethods.ByName("CancelMigration")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceSetCloudInitHandler := connect.NewUnaryHandler(
+	machineServiceSetCloudInitHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceSetCloudInitProcedure,
 		svc.SetCloudInit,
 		connect.WithSchema(machineServiceMethods.ByName("SetCloudInit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceSetMachineHandler := connect.NewUnaryHandler(
+	machineServiceSetMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceSetMachineProcedure,
 		svc.SetMachine,
 		connect.WithSchema(machineServiceMethods.ByName("SetMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServicePauseMachineHandler := connect.NewUnaryHandler(
+	machineServicePauseMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServicePauseMachineProcedure,
 		svc.PauseMachine,
 		connect.WithSchema(machineServiceMethods.ByName("PauseMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceUnpauseMachineHandler := connect.NewUnaryHandler(
+	machineServiceUnpauseMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceUnpauseMachineProcedure,
 		svc.UnpauseMachine,
 		connect.WithSchema(machineServiceMethods.ByName("UnpauseMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceResetMachineHandler := connect.NewUnaryHandler(
+	machineServiceResetMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceResetMachineProcedure,
 		svc.ResetMachine,
 		connect.WithSchema(machineServiceMethods.ByName("ResetMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceRestartMachineHandler := connect.NewUnaryHandler(
+	machineServiceRestartMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceRestartMachineProcedure,
 		svc.RestartMachine,
 		connect.WithSchema(machineServiceMethods.ByName("RestartMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceCopyMachineHandler := connect.NewUnaryHandler(
+	machineServiceCopyMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceCopyMachineProcedure,
 		svc.CopyMachine,
 		connect.WithSchema(machineServiceMethods.ByName("CopyMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceCheckpointMachineHandler := connect.NewUnaryHandler(
+	machineServiceCheckpointMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceCheckpointMachineProcedure,
 		svc.CheckpointMachine,
 		connect.WithSchema(machineServiceMethods.ByName("CheckpointMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceSuspendMachineHandler := connect.NewUnaryHandler(
+	machineServiceSuspendMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceSuspendMachineProcedure,
 		svc.SuspendMachine,
 		connect.WithSchema(machineServiceMethods.ByName("SuspendMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceResumeMachineHandler := connect.NewUnaryHandler(
+	machineServiceResumeMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceResumeMachineProcedure,
 		svc.ResumeMachine,
 		connect.WithSchema(machineServiceMethods.ByName("ResumeMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceCloneMachineHandler := connect.NewUnaryHandler(
+	machineServiceCloneMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceCloneMachineProcedure,
 		svc.CloneMachine,
 		connect.WithSchema(machineServiceMethods.ByName("CloneMachine")),
@@ -770,7 +858,7 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 		connect.WithSchema(machineServiceMethods.ByName("Console")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceReadConsoleLogHandler := connect.NewUnaryHandler(
+	machineServiceReadConsoleLogHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceReadConsoleLogProcedure,
 		svc.ReadConsoleLog,
 		connect.WithSchema(machineServiceMethods.ByName("ReadConsoleLog")),
@@ -782,13 +870,13 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 		connect.WithSchema(machineServiceMethods.ByName("Display")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceScreenshotHandler := connect.NewServerStreamHandler(
+	machineServiceScreenshotHandler := connect.NewServerStreamHandlerSimple(
 		MachineServiceScreenshotProcedure,
 		svc.Screenshot,
 		connect.WithSchema(machineServiceMethods.ByName("Screenshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceQuiesceMachineHandler := connect.NewServerStreamHandler(
+	machineServiceQuiesceMachineHandler := connect.NewServerStreamHandlerSimple(
 		MachineServiceQuiesceMachineProcedure,
 		svc.QuiesceMachine,
 		connect.WithSchema(machineServiceMethods.ByName("QuiesceMachine")),
@@ -800,25 +888,25 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 		connect.WithSchema(machineServiceMethods.ByName("ImportMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceExportMachineHandler := connect.NewServerStreamHandler(
+	machineServiceExportMachineHandler := connect.NewServerStreamHandlerSimple(
 		MachineServiceExportMachineProcedure,
 		svc.ExportMachine,
 		connect.WithSchema(machineServiceMethods.ByName("ExportMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceCreateMachineFromUrlHandler := connect.NewServerStreamHandler(
+	machineServiceCreateMachineFromUrlHandler := connect.NewServerStreamHandlerSimple(
 		MachineServiceCreateMachineFromUrlProcedure,
 		svc.CreateMachineFromUrl,
 		connect.WithSchema(machineServiceMethods.ByName("CreateMachineFromUrl")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceConvertMachineDefinitionHandler := connect.NewUnaryHandler(
+	machineServiceConvertMachineDefinitionHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceConvertMachineDefinitionProcedure,
 		svc.ConvertMachineDefinition,
 		connect.WithSchema(machineServiceMethods.ByName("ConvertMachineDefinition")),
 		connect.WithHandlerOptions(opts...),
 	)
-	machineServiceListMigrationTargetsHandler := connect.NewUnaryHandler(
+	machineServiceListMigrationTargetsHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceListMigrationTargetsProcedure,
 		svc.ListMigrationTargets,
 		connect.WithSchema(machineServiceMethods.ByName("ListMigrationTargets")),
@@ -895,83 +983,83 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 // UnimplementedMachineServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedMachineServiceHandler struct{}
 
-func (UnimplementedMachineServiceHandler) CreateMachine(context.Context, *connect.Request[v1.CreateMachineRequest]) (*connect.Response[v1.CreateMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) CreateMachine(context.Context, *v1.CreateMachineRequest) (*v1.CreateMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.CreateMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) ListMachines(context.Context, *connect.Request[v1.ListMachinesRequest]) (*connect.Response[v1.ListMachinesResponse], error) {
+func (UnimplementedMachineServiceHandler) ListMachines(context.Context, *v1.ListMachinesRequest) (*v1.ListMachinesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ListMachines is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) GetMachine(context.Context, *connect.Request[v1.GetMachineRequest]) (*connect.Response[v1.GetMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) GetMachine(context.Context, *v1.GetMachineRequest) (*v1.GetMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.GetMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) WatchMachine(context.Context, *connect.Request[v1.WatchMachineRequest], *connect.ServerStream[v1.WatchMachineResponse]) error {
+func (UnimplementedMachineServiceHandler) WatchMachine(context.Context, *v1.WatchMachineRequest, *connect.ServerStream[v1.WatchMachineResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.WatchMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) StartMachine(context.Context, *connect.Request[v1.StartMachineRequest]) (*connect.Response[v1.StartMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) StartMachine(context.Context, *v1.StartMachineRequest) (*v1.StartMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.StartMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) StopMachine(context.Context, *connect.Request[v1.StopMachineRequest]) (*connect.Response[v1.StopMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) StopMachine(context.Context, *v1.StopMachineRequest) (*v1.StopMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.StopMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) RemoveMachine(context.Context, *connect.Request[v1.RemoveMachineRequest]) (*connect.Response[v1.RemoveMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) RemoveMachine(context.Context, *v1.RemoveMachineRequest) (*v1.RemoveMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.RemoveMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) MigrateMachine(context.Context, *connect.Request[v1.MigrateMachineRequest]) (*connect.Response[v1.MigrateMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) MigrateMachine(context.Context, *v1.MigrateMachineRequest) (*v1.MigrateMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.MigrateMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) CancelMigration(context.Context, *connect.Request[v1.CancelMigrationRequest]) (*connect.Response[v1.CancelMigrationResponse], error) {
+func (UnimplementedMachineServiceHandler) CancelMigration(context.Context, *v1.CancelMigrationRequest) (*v1.CancelMigrationResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.CancelMigration is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) SetCloudInit(context.Context, *connect.Request[v1.SetCloudInitRequest]) (*connect.Response[v1.SetCloudInitResponse], error) {
+func (UnimplementedMachineServiceHandler) SetCloudInit(context.Context, *v1.SetCloudInitRequest) (*v1.SetCloudInitResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.SetCloudInit is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) SetMachine(context.Context, *connect.Request[v1.SetMachineRequest]) (*connect.Response[v1.SetMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) SetMachine(context.Context, *v1.SetMachineRequest) (*v1.SetMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.SetMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) PauseMachine(context.Context, *connect.Request[v1.PauseMachineRequest]) (*connect.Response[v1.PauseMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) PauseMachine(context.Context, *v1.PauseMachineRequest) (*v1.PauseMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.PauseMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) UnpauseMachine(context.Context, *connect.Request[v1.UnpauseMachineRequest]) (*connect.Response[v1.UnpauseMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) UnpauseMachine(context.Context, *v1.UnpauseMachineRequest) (*v1.UnpauseMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.UnpauseMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) ResetMachine(context.Context, *connect.Request[v1.ResetMachineRequest]) (*connect.Response[v1.ResetMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) ResetMachine(context.Context, *v1.ResetMachineRequest) (*v1.ResetMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ResetMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) RestartMachine(context.Context, *connect.Request[v1.RestartMachineRequest]) (*connect.Response[v1.RestartMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) RestartMachine(context.Context, *v1.RestartMachineRequest) (*v1.RestartMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.RestartMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) CopyMachine(context.Context, *connect.Request[v1.CopyMachineRequest]) (*connect.Response[v1.CopyMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) CopyMachine(context.Context, *v1.CopyMachineRequest) (*v1.CopyMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.CopyMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) CheckpointMachine(context.Context, *connect.Request[v1.CheckpointMachineRequest]) (*connect.Response[v1.CheckpointMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) CheckpointMachine(context.Context, *v1.CheckpointMachineRequest) (*v1.CheckpointMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.CheckpointMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) SuspendMachine(context.Context, *connect.Request[v1.SuspendMachineRequest]) (*connect.Response[v1.SuspendMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) SuspendMachine(context.Context, *v1.SuspendMachineRequest) (*v1.SuspendMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.SuspendMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) ResumeMachine(context.Context, *connect.Request[v1.ResumeMachineRequest]) (*connect.Response[v1.ResumeMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) ResumeMachine(context.Context, *v1.ResumeMachineRequest) (*v1.ResumeMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ResumeMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) CloneMachine(context.Context, *connect.Request[v1.CloneMachineRequest]) (*connect.Response[v1.CloneMachineResponse], error) {
+func (UnimplementedMachineServiceHandler) CloneMachine(context.Context, *v1.CloneMachineRequest) (*v1.CloneMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.CloneMachine is not implemented"))
 }
 
@@ -979,7 +1067,7 @@ func (UnimplementedMachineServiceHandler) Console(context.Context, *connect.Bidi
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.Console is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) ReadConsoleLog(context.Context, *connect.Request[v1.ReadConsoleLogRequest]) (*connect.Response[v1.ReadConsoleLogResponse], error) {
+func (UnimplementedMachineServiceHandler) ReadConsoleLog(context.Context, *v1.ReadConsoleLogRequest) (*v1.ReadConsoleLogResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ReadConsoleLog is not implemented"))
 }
 
@@ -987,11 +1075,11 @@ func (UnimplementedMachineServiceHandler) Display(context.Context, *connect.Bidi
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.Display is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) Screenshot(context.Context, *connect.Request[v1.ScreenshotRequest], *connect.ServerStream[v1.ScreenshotResponse]) error {
+func (UnimplementedMachineServiceHandler) Screenshot(context.Context, *v1.ScreenshotRequest, *connect.ServerStream[v1.ScreenshotResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.Screenshot is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) QuiesceMachine(context.Context, *connect.Request[v1.QuiesceMachineRequest], *connect.ServerStream[v1.QuiesceMachineResponse]) error {
+func (UnimplementedMachineServiceHandler) QuiesceMachine(context.Context, *v1.QuiesceMachineRequest, *connect.ServerStream[v1.QuiesceMachineResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.QuiesceMachine is not implemented"))
 }
 
@@ -999,18 +1087,18 @@ func (UnimplementedMachineServiceHandler) ImportMachine(context.Context, *connec
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ImportMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) ExportMachine(context.Context, *connect.Request[v1.ExportMachineRequest], *connect.ServerStream[v1.ExportMachineResponse]) error {
+func (UnimplementedMachineServiceHandler) ExportMachine(context.Context, *v1.ExportMachineRequest, *connect.ServerStream[v1.ExportMachineResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ExportMachine is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) CreateMachineFromUrl(context.Context, *connect.Request[v1.CreateMachineFromUrlRequest], *connect.ServerStream[v1.CreateMachineFromUrlResponse]) error {
+func (UnimplementedMachineServiceHandler) CreateMachineFromUrl(context.Context, *v1.CreateMachineFromUrlRequest, *connect.ServerStream[v1.CreateMachineFromUrlResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.CreateMachineFromUrl is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) ConvertMachineDefinition(context.Context, *connect.Request[v1.ConvertMachineDefinitionRequest]) (*connect.Response[v1.ConvertMachineDefinitionResponse], error) {
+func (UnimplementedMachineServiceHandler) ConvertMachineDefinition(context.Context, *v1.ConvertMachineDefinitionRequest) (*v1.ConvertMachineDefinitionResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ConvertMachineDefinition is not implemented"))
 }
 
-func (UnimplementedMachineServiceHandler) ListMigrationTargets(context.Context, *connect.Request[v1.ListMigrationTargetsRequest]) (*connect.Response[v1.ListMigrationTargetsResponse], error) {
+func (UnimplementedMachineServiceHandler) ListMigrationTargets(context.Context, *v1.ListMigrationTargetsRequest) (*v1.ListMigrationTargetsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ListMigrationTargets is not implemented"))
 }

@@ -55,14 +55,14 @@ const (
 // MetricsServiceClient is a client for the argon.v1.MetricsService service.
 type MetricsServiceClient interface {
 	// Returns the history of a machine, an instance, or the sum of the instances of an app.
-	GetWorkloadMetrics(context.Context, *connect.Request[v1.GetWorkloadMetricsRequest]) (*connect.Response[v1.GetWorkloadMetricsResponse], error)
-	GetServerMetrics(context.Context, *connect.Request[v1.GetServerMetricsRequest]) (*connect.Response[v1.GetServerMetricsResponse], error)
+	GetWorkloadMetrics(context.Context, *v1.GetWorkloadMetricsRequest) (*v1.GetWorkloadMetricsResponse, error)
+	GetServerMetrics(context.Context, *v1.GetServerMetricsRequest) (*v1.GetServerMetricsResponse, error)
 	// Returns the latest sample of every workload and server that the caller may read.
-	ListUsage(context.Context, *connect.Request[v1.ListUsageRequest]) (*connect.Response[v1.ListUsageResponse], error)
+	ListUsage(context.Context, *v1.ListUsageRequest) (*v1.ListUsageResponse, error)
 	// Stores the samples of the calling server and its workloads.
-	PushSamples(context.Context, *connect.Request[v1.PushSamplesRequest]) (*connect.Response[v1.PushSamplesResponse], error)
+	PushSamples(context.Context, *v1.PushSamplesRequest) (*v1.PushSamplesResponse, error)
 	// Returns the samples that this server stores.
-	FetchSamples(context.Context, *connect.Request[v1.FetchSamplesRequest]) (*connect.Response[v1.FetchSamplesResponse], error)
+	FetchSamples(context.Context, *v1.FetchSamplesRequest) (*v1.FetchSamplesResponse, error)
 }
 
 // NewMetricsServiceClient constructs a client for the argon.v1.MetricsService service. By default,
@@ -119,41 +119,61 @@ type metricsServiceClient struct {
 }
 
 // GetWorkloadMetrics calls argon.v1.MetricsService.GetWorkloadMetrics.
-func (c *metricsServiceClient) GetWorkloadMetrics(ctx context.Context, req *connect.Request[v1.GetWorkloadMetricsRequest]) (*connect.Response[v1.GetWorkloadMetricsResponse], error) {
-	return c.getWorkloadMetrics.CallUnary(ctx, req)
+func (c *metricsServiceClient) GetWorkloadMetrics(ctx context.Context, req *v1.GetWorkloadMetricsRequest) (*v1.GetWorkloadMetricsResponse, error) {
+	response, err := c.getWorkloadMetrics.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetServerMetrics calls argon.v1.MetricsService.GetServerMetrics.
-func (c *metricsServiceClient) GetServerMetrics(ctx context.Context, req *connect.Request[v1.GetServerMetricsRequest]) (*connect.Response[v1.GetServerMetricsResponse], error) {
-	return c.getServerMetrics.CallUnary(ctx, req)
+func (c *metricsServiceClient) GetServerMetrics(ctx context.Context, req *v1.GetServerMetricsRequest) (*v1.GetServerMetricsResponse, error) {
+	response, err := c.getServerMetrics.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListUsage calls argon.v1.MetricsService.ListUsage.
-func (c *metricsServiceClient) ListUsage(ctx context.Context, req *connect.Request[v1.ListUsageRequest]) (*connect.Response[v1.ListUsageResponse], error) {
-	return c.listUsage.CallUnary(ctx, req)
+func (c *metricsServiceClient) ListUsage(ctx context.Context, req *v1.ListUsageRequest) (*v1.ListUsageResponse, error) {
+	response, err := c.listUsage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // PushSamples calls argon.v1.MetricsService.PushSamples.
-func (c *metricsServiceClient) PushSamples(ctx context.Context, req *connect.Request[v1.PushSamplesRequest]) (*connect.Response[v1.PushSamplesResponse], error) {
-	return c.pushSamples.CallUnary(ctx, req)
+func (c *metricsServiceClient) PushSamples(ctx context.Context, req *v1.PushSamplesRequest) (*v1.PushSamplesResponse, error) {
+	response, err := c.pushSamples.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // FetchSamples calls argon.v1.MetricsService.FetchSamples.
-func (c *metricsServiceClient) FetchSamples(ctx context.Context, req *connect.Request[v1.FetchSamplesRequest]) (*connect.Response[v1.FetchSamplesResponse], error) {
-	return c.fetchSamples.CallUnary(ctx, req)
+func (c *metricsServiceClient) FetchSamples(ctx context.Context, req *v1.FetchSamplesRequest) (*v1.FetchSamplesResponse, error) {
+	response, err := c.fetchSamples.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // MetricsServiceHandler is an implementation of the argon.v1.MetricsService service.
 type MetricsServiceHandler interface {
 	// Returns the history of a machine, an instance, or the sum of the instances of an app.
-	GetWorkloadMetrics(context.Context, *connect.Request[v1.GetWorkloadMetricsRequest]) (*connect.Response[v1.GetWorkloadMetricsResponse], error)
-	GetServerMetrics(context.Context, *connect.Request[v1.GetServerMetricsRequest]) (*connect.Response[v1.GetServerMetricsResponse], error)
+	GetWorkloadMetrics(context.Context, *v1.GetWorkloadMetricsRequest) (*v1.GetWorkloadMetricsResponse, error)
+	GetServerMetrics(context.Context, *v1.GetServerMetricsRequest) (*v1.GetServerMetricsResponse, error)
 	// Returns the latest sample of every workload and server that the caller may read.
-	ListUsage(context.Context, *connect.Request[v1.ListUsageRequest]) (*connect.Response[v1.ListUsageResponse], error)
+	ListUsage(context.Context, *v1.ListUsageRequest) (*v1.ListUsageResponse, error)
 	// Stores the samples of the calling server and its workloads.
-	PushSamples(context.Context, *connect.Request[v1.PushSamplesRequest]) (*connect.Response[v1.PushSamplesResponse], error)
+	PushSamples(context.Context, *v1.PushSamplesRequest) (*v1.PushSamplesResponse, error)
 	// Returns the samples that this server stores.
-	FetchSamples(context.Context, *connect.Request[v1.FetchSamplesRequest]) (*connect.Response[v1.FetchSamplesResponse], error)
+	FetchSamples(context.Context, *v1.FetchSamplesRequest) (*v1.FetchSamplesResponse, error)
 }
 
 // NewMetricsServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -163,31 +183,31 @@ type MetricsServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewMetricsServiceHandler(svc MetricsServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	metricsServiceMethods := v1.File_argon_v1_metrics_service_proto.Services().ByName("MetricsService").Methods()
-	metricsServiceGetWorkloadMetricsHandler := connect.NewUnaryHandler(
+	metricsServiceGetWorkloadMetricsHandler := connect.NewUnaryHandlerSimple(
 		MetricsServiceGetWorkloadMetricsProcedure,
 		svc.GetWorkloadMetrics,
 		connect.WithSchema(metricsServiceMethods.ByName("GetWorkloadMetrics")),
 		connect.WithHandlerOptions(opts...),
 	)
-	metricsServiceGetServerMetricsHandler := connect.NewUnaryHandler(
+	metricsServiceGetServerMetricsHandler := connect.NewUnaryHandlerSimple(
 		MetricsServiceGetServerMetricsProcedure,
 		svc.GetServerMetrics,
 		connect.WithSchema(metricsServiceMethods.ByName("GetServerMetrics")),
 		connect.WithHandlerOptions(opts...),
 	)
-	metricsServiceListUsageHandler := connect.NewUnaryHandler(
+	metricsServiceListUsageHandler := connect.NewUnaryHandlerSimple(
 		MetricsServiceListUsageProcedure,
 		svc.ListUsage,
 		connect.WithSchema(metricsServiceMethods.ByName("ListUsage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	metricsServicePushSamplesHandler := connect.NewUnaryHandler(
+	metricsServicePushSamplesHandler := connect.NewUnaryHandlerSimple(
 		MetricsServicePushSamplesProcedure,
 		svc.PushSamples,
 		connect.WithSchema(metricsServiceMethods.ByName("PushSamples")),
 		connect.WithHandlerOptions(opts...),
 	)
-	metricsServiceFetchSamplesHandler := connect.NewUnaryHandler(
+	metricsServiceFetchSamplesHandler := connect.NewUnaryHandlerSimple(
 		MetricsServiceFetchSamplesProcedure,
 		svc.FetchSamples,
 		connect.WithSchema(metricsServiceMethods.ByName("FetchSamples")),
@@ -214,22 +234,22 @@ func NewMetricsServiceHandler(svc MetricsServiceHandler, opts ...connect.Handler
 // UnimplementedMetricsServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedMetricsServiceHandler struct{}
 
-func (UnimplementedMetricsServiceHandler) GetWorkloadMetrics(context.Context, *connect.Request[v1.GetWorkloadMetricsRequest]) (*connect.Response[v1.GetWorkloadMetricsResponse], error) {
+func (UnimplementedMetricsServiceHandler) GetWorkloadMetrics(context.Context, *v1.GetWorkloadMetricsRequest) (*v1.GetWorkloadMetricsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MetricsService.GetWorkloadMetrics is not implemented"))
 }
 
-func (UnimplementedMetricsServiceHandler) GetServerMetrics(context.Context, *connect.Request[v1.GetServerMetricsRequest]) (*connect.Response[v1.GetServerMetricsResponse], error) {
+func (UnimplementedMetricsServiceHandler) GetServerMetrics(context.Context, *v1.GetServerMetricsRequest) (*v1.GetServerMetricsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MetricsService.GetServerMetrics is not implemented"))
 }
 
-func (UnimplementedMetricsServiceHandler) ListUsage(context.Context, *connect.Request[v1.ListUsageRequest]) (*connect.Response[v1.ListUsageResponse], error) {
+func (UnimplementedMetricsServiceHandler) ListUsage(context.Context, *v1.ListUsageRequest) (*v1.ListUsageResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MetricsService.ListUsage is not implemented"))
 }
 
-func (UnimplementedMetricsServiceHandler) PushSamples(context.Context, *connect.Request[v1.PushSamplesRequest]) (*connect.Response[v1.PushSamplesResponse], error) {
+func (UnimplementedMetricsServiceHandler) PushSamples(context.Context, *v1.PushSamplesRequest) (*v1.PushSamplesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MetricsService.PushSamples is not implemented"))
 }
 
-func (UnimplementedMetricsServiceHandler) FetchSamples(context.Context, *connect.Request[v1.FetchSamplesRequest]) (*connect.Response[v1.FetchSamplesResponse], error) {
+func (UnimplementedMetricsServiceHandler) FetchSamples(context.Context, *v1.FetchSamplesRequest) (*v1.FetchSamplesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MetricsService.FetchSamples is not implemented"))
 }

@@ -57,17 +57,17 @@ const (
 
 // NetworkServiceClient is a client for the argon.v1.NetworkService service.
 type NetworkServiceClient interface {
-	CreateNetwork(context.Context, *connect.Request[v1.CreateNetworkRequest]) (*connect.Response[v1.CreateNetworkResponse], error)
-	ListNetworks(context.Context, *connect.Request[v1.ListNetworksRequest]) (*connect.Response[v1.ListNetworksResponse], error)
+	CreateNetwork(context.Context, *v1.CreateNetworkRequest) (*v1.CreateNetworkResponse, error)
+	ListNetworks(context.Context, *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error)
 	// Returns a network and its members.
-	GetNetwork(context.Context, *connect.Request[v1.GetNetworkRequest]) (*connect.Response[v1.GetNetworkResponse], error)
+	GetNetwork(context.Context, *v1.GetNetworkRequest) (*v1.GetNetworkResponse, error)
 	// Renames a network, or changes the fields that can change while it is in use: the range, gateway
 	// and BGP peer of a bridged network. The MTU of an overlay can change while no member is running.
-	SetNetwork(context.Context, *connect.Request[v1.SetNetworkRequest]) (*connect.Response[v1.SetNetworkResponse], error)
+	SetNetwork(context.Context, *v1.SetNetworkRequest) (*v1.SetNetworkResponse, error)
 	// Removes a network. It fails while a machine is in the network.
-	RemoveNetwork(context.Context, *connect.Request[v1.RemoveNetworkRequest]) (*connect.Response[v1.RemoveNetworkResponse], error)
+	RemoveNetwork(context.Context, *v1.RemoveNetworkRequest) (*v1.RemoveNetworkResponse, error)
 	// Traces the path of a packet from a machine, based on the current records. No packet is sent.
-	TraceNetwork(context.Context, *connect.Request[v1.TraceNetworkRequest]) (*connect.Response[v1.TraceNetworkResponse], error)
+	TraceNetwork(context.Context, *v1.TraceNetworkRequest) (*v1.TraceNetworkResponse, error)
 }
 
 // NewNetworkServiceClient constructs a client for the argon.v1.NetworkService service. By default,
@@ -131,48 +131,72 @@ type networkServiceClient struct {
 }
 
 // CreateNetwork calls argon.v1.NetworkService.CreateNetwork.
-func (c *networkServiceClient) CreateNetwork(ctx context.Context, req *connect.Request[v1.CreateNetworkRequest]) (*connect.Response[v1.CreateNetworkResponse], error) {
-	return c.createNetwork.CallUnary(ctx, req)
+func (c *networkServiceClient) CreateNetwork(ctx context.Context, req *v1.CreateNetworkRequest) (*v1.CreateNetworkResponse, error) {
+	response, err := c.createNetwork.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListNetworks calls argon.v1.NetworkService.ListNetworks.
-func (c *networkServiceClient) ListNetworks(ctx context.Context, req *connect.Request[v1.ListNetworksRequest]) (*connect.Response[v1.ListNetworksResponse], error) {
-	return c.listNetworks.CallUnary(ctx, req)
+func (c *networkServiceClient) ListNetworks(ctx context.Context, req *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error) {
+	response, err := c.listNetworks.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetNetwork calls argon.v1.NetworkService.GetNetwork.
-func (c *networkServiceClient) GetNetwork(ctx context.Context, req *connect.Request[v1.GetNetworkRequest]) (*connect.Response[v1.GetNetworkResponse], error) {
-	return c.getNetwork.CallUnary(ctx, req)
+func (c *networkServiceClient) GetNetwork(ctx context.Context, req *v1.GetNetworkRequest) (*v1.GetNetworkResponse, error) {
+	response, err := c.getNetwork.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetNetwork calls argon.v1.NetworkService.SetNetwork.
-func (c *networkServiceClient) SetNetwork(ctx context.Context, req *connect.Request[v1.SetNetworkRequest]) (*connect.Response[v1.SetNetworkResponse], error) {
-	return c.setNetwork.CallUnary(ctx, req)
+func (c *networkServiceClient) SetNetwork(ctx context.Context, req *v1.SetNetworkRequest) (*v1.SetNetworkResponse, error) {
+	response, err := c.setNetwork.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveNetwork calls argon.v1.NetworkService.RemoveNetwork.
-func (c *networkServiceClient) RemoveNetwork(ctx context.Context, req *connect.Request[v1.RemoveNetworkRequest]) (*connect.Response[v1.RemoveNetworkResponse], error) {
-	return c.removeNetwork.CallUnary(ctx, req)
+func (c *networkServiceClient) RemoveNetwork(ctx context.Context, req *v1.RemoveNetworkRequest) (*v1.RemoveNetworkResponse, error) {
+	response, err := c.removeNetwork.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // TraceNetwork calls argon.v1.NetworkService.TraceNetwork.
-func (c *networkServiceClient) TraceNetwork(ctx context.Context, req *connect.Request[v1.TraceNetworkRequest]) (*connect.Response[v1.TraceNetworkResponse], error) {
-	return c.traceNetwork.CallUnary(ctx, req)
+func (c *networkServiceClient) TraceNetwork(ctx context.Context, req *v1.TraceNetworkRequest) (*v1.TraceNetworkResponse, error) {
+	response, err := c.traceNetwork.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // NetworkServiceHandler is an implementation of the argon.v1.NetworkService service.
 type NetworkServiceHandler interface {
-	CreateNetwork(context.Context, *connect.Request[v1.CreateNetworkRequest]) (*connect.Response[v1.CreateNetworkResponse], error)
-	ListNetworks(context.Context, *connect.Request[v1.ListNetworksRequest]) (*connect.Response[v1.ListNetworksResponse], error)
+	CreateNetwork(context.Context, *v1.CreateNetworkRequest) (*v1.CreateNetworkResponse, error)
+	ListNetworks(context.Context, *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error)
 	// Returns a network and its members.
-	GetNetwork(context.Context, *connect.Request[v1.GetNetworkRequest]) (*connect.Response[v1.GetNetworkResponse], error)
+	GetNetwork(context.Context, *v1.GetNetworkRequest) (*v1.GetNetworkResponse, error)
 	// Renames a network, or changes the fields that can change while it is in use: the range, gateway
 	// and BGP peer of a bridged network. The MTU of an overlay can change while no member is running.
-	SetNetwork(context.Context, *connect.Request[v1.SetNetworkRequest]) (*connect.Response[v1.SetNetworkResponse], error)
+	SetNetwork(context.Context, *v1.SetNetworkRequest) (*v1.SetNetworkResponse, error)
 	// Removes a network. It fails while a machine is in the network.
-	RemoveNetwork(context.Context, *connect.Request[v1.RemoveNetworkRequest]) (*connect.Response[v1.RemoveNetworkResponse], error)
+	RemoveNetwork(context.Context, *v1.RemoveNetworkRequest) (*v1.RemoveNetworkResponse, error)
 	// Traces the path of a packet from a machine, based on the current records. No packet is sent.
-	TraceNetwork(context.Context, *connect.Request[v1.TraceNetworkRequest]) (*connect.Response[v1.TraceNetworkResponse], error)
+	TraceNetwork(context.Context, *v1.TraceNetworkRequest) (*v1.TraceNetworkResponse, error)
 }
 
 // NewNetworkServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -182,37 +206,37 @@ type NetworkServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	networkServiceMethods := v1.File_argon_v1_network_service_proto.Services().ByName("NetworkService").Methods()
-	networkServiceCreateNetworkHandler := connect.NewUnaryHandler(
+	networkServiceCreateNetworkHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceCreateNetworkProcedure,
 		svc.CreateNetwork,
 		connect.WithSchema(networkServiceMethods.ByName("CreateNetwork")),
 		connect.WithHandlerOptions(opts...),
 	)
-	networkServiceListNetworksHandler := connect.NewUnaryHandler(
+	networkServiceListNetworksHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceListNetworksProcedure,
 		svc.ListNetworks,
 		connect.WithSchema(networkServiceMethods.ByName("ListNetworks")),
 		connect.WithHandlerOptions(opts...),
 	)
-	networkServiceGetNetworkHandler := connect.NewUnaryHandler(
+	networkServiceGetNetworkHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceGetNetworkProcedure,
 		svc.GetNetwork,
 		connect.WithSchema(networkServiceMethods.ByName("GetNetwork")),
 		connect.WithHandlerOptions(opts...),
 	)
-	networkServiceSetNetworkHandler := connect.NewUnaryHandler(
+	networkServiceSetNetworkHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceSetNetworkProcedure,
 		svc.SetNetwork,
 		connect.WithSchema(networkServiceMethods.ByName("SetNetwork")),
 		connect.WithHandlerOptions(opts...),
 	)
-	networkServiceRemoveNetworkHandler := connect.NewUnaryHandler(
+	networkServiceRemoveNetworkHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceRemoveNetworkProcedure,
 		svc.RemoveNetwork,
 		connect.WithSchema(networkServiceMethods.ByName("RemoveNetwork")),
 		connect.WithHandlerOptions(opts...),
 	)
-	networkServiceTraceNetworkHandler := connect.NewUnaryHandler(
+	networkServiceTraceNetworkHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceTraceNetworkProcedure,
 		svc.TraceNetwork,
 		connect.WithSchema(networkServiceMethods.ByName("TraceNetwork")),
@@ -241,26 +265,26 @@ func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.Handler
 // UnimplementedNetworkServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedNetworkServiceHandler struct{}
 
-func (UnimplementedNetworkServiceHandler) CreateNetwork(context.Context, *connect.Request[v1.CreateNetworkRequest]) (*connect.Response[v1.CreateNetworkResponse], error) {
+func (UnimplementedNetworkServiceHandler) CreateNetwork(context.Context, *v1.CreateNetworkRequest) (*v1.CreateNetworkResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.CreateNetwork is not implemented"))
 }
 
-func (UnimplementedNetworkServiceHandler) ListNetworks(context.Context, *connect.Request[v1.ListNetworksRequest]) (*connect.Response[v1.ListNetworksResponse], error) {
+func (UnimplementedNetworkServiceHandler) ListNetworks(context.Context, *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.ListNetworks is not implemented"))
 }
 
-func (UnimplementedNetworkServiceHandler) GetNetwork(context.Context, *connect.Request[v1.GetNetworkRequest]) (*connect.Response[v1.GetNetworkResponse], error) {
+func (UnimplementedNetworkServiceHandler) GetNetwork(context.Context, *v1.GetNetworkRequest) (*v1.GetNetworkResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.GetNetwork is not implemented"))
 }
 
-func (UnimplementedNetworkServiceHandler) SetNetwork(context.Context, *connect.Request[v1.SetNetworkRequest]) (*connect.Response[v1.SetNetworkResponse], error) {
+func (UnimplementedNetworkServiceHandler) SetNetwork(context.Context, *v1.SetNetworkRequest) (*v1.SetNetworkResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.SetNetwork is not implemented"))
 }
 
-func (UnimplementedNetworkServiceHandler) RemoveNetwork(context.Context, *connect.Request[v1.RemoveNetworkRequest]) (*connect.Response[v1.RemoveNetworkResponse], error) {
+func (UnimplementedNetworkServiceHandler) RemoveNetwork(context.Context, *v1.RemoveNetworkRequest) (*v1.RemoveNetworkResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.RemoveNetwork is not implemented"))
 }
 
-func (UnimplementedNetworkServiceHandler) TraceNetwork(context.Context, *connect.Request[v1.TraceNetworkRequest]) (*connect.Response[v1.TraceNetworkResponse], error) {
+func (UnimplementedNetworkServiceHandler) TraceNetwork(context.Context, *v1.TraceNetworkRequest) (*v1.TraceNetworkResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.TraceNetwork is not implemented"))
 }

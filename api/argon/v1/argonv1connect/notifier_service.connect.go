@@ -57,13 +57,13 @@ const (
 
 // NotifierServiceClient is a client for the argon.v1.NotifierService service.
 type NotifierServiceClient interface {
-	CreateNotifier(context.Context, *connect.Request[v1.CreateNotifierRequest]) (*connect.Response[v1.CreateNotifierResponse], error)
-	ListNotifiers(context.Context, *connect.Request[v1.ListNotifiersRequest]) (*connect.Response[v1.ListNotifiersResponse], error)
-	GetNotifier(context.Context, *connect.Request[v1.GetNotifierRequest]) (*connect.Response[v1.GetNotifierResponse], error)
-	SetNotifier(context.Context, *connect.Request[v1.SetNotifierRequest]) (*connect.Response[v1.SetNotifierResponse], error)
-	RemoveNotifier(context.Context, *connect.Request[v1.RemoveNotifierRequest]) (*connect.Response[v1.RemoveNotifierResponse], error)
+	CreateNotifier(context.Context, *v1.CreateNotifierRequest) (*v1.CreateNotifierResponse, error)
+	ListNotifiers(context.Context, *v1.ListNotifiersRequest) (*v1.ListNotifiersResponse, error)
+	GetNotifier(context.Context, *v1.GetNotifierRequest) (*v1.GetNotifierResponse, error)
+	SetNotifier(context.Context, *v1.SetNotifierRequest) (*v1.SetNotifierResponse, error)
+	RemoveNotifier(context.Context, *v1.RemoveNotifierRequest) (*v1.RemoveNotifierResponse, error)
 	// Sends a test message.
-	TestNotifier(context.Context, *connect.Request[v1.TestNotifierRequest]) (*connect.Response[v1.TestNotifierResponse], error)
+	TestNotifier(context.Context, *v1.TestNotifierRequest) (*v1.TestNotifierResponse, error)
 }
 
 // NewNotifierServiceClient constructs a client for the argon.v1.NotifierService service. By
@@ -127,44 +127,68 @@ type notifierServiceClient struct {
 }
 
 // CreateNotifier calls argon.v1.NotifierService.CreateNotifier.
-func (c *notifierServiceClient) CreateNotifier(ctx context.Context, req *connect.Request[v1.CreateNotifierRequest]) (*connect.Response[v1.CreateNotifierResponse], error) {
-	return c.createNotifier.CallUnary(ctx, req)
+func (c *notifierServiceClient) CreateNotifier(ctx context.Context, req *v1.CreateNotifierRequest) (*v1.CreateNotifierResponse, error) {
+	response, err := c.createNotifier.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListNotifiers calls argon.v1.NotifierService.ListNotifiers.
-func (c *notifierServiceClient) ListNotifiers(ctx context.Context, req *connect.Request[v1.ListNotifiersRequest]) (*connect.Response[v1.ListNotifiersResponse], error) {
-	return c.listNotifiers.CallUnary(ctx, req)
+func (c *notifierServiceClient) ListNotifiers(ctx context.Context, req *v1.ListNotifiersRequest) (*v1.ListNotifiersResponse, error) {
+	response, err := c.listNotifiers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetNotifier calls argon.v1.NotifierService.GetNotifier.
-func (c *notifierServiceClient) GetNotifier(ctx context.Context, req *connect.Request[v1.GetNotifierRequest]) (*connect.Response[v1.GetNotifierResponse], error) {
-	return c.getNotifier.CallUnary(ctx, req)
+func (c *notifierServiceClient) GetNotifier(ctx context.Context, req *v1.GetNotifierRequest) (*v1.GetNotifierResponse, error) {
+	response, err := c.getNotifier.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetNotifier calls argon.v1.NotifierService.SetNotifier.
-func (c *notifierServiceClient) SetNotifier(ctx context.Context, req *connect.Request[v1.SetNotifierRequest]) (*connect.Response[v1.SetNotifierResponse], error) {
-	return c.setNotifier.CallUnary(ctx, req)
+func (c *notifierServiceClient) SetNotifier(ctx context.Context, req *v1.SetNotifierRequest) (*v1.SetNotifierResponse, error) {
+	response, err := c.setNotifier.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveNotifier calls argon.v1.NotifierService.RemoveNotifier.
-func (c *notifierServiceClient) RemoveNotifier(ctx context.Context, req *connect.Request[v1.RemoveNotifierRequest]) (*connect.Response[v1.RemoveNotifierResponse], error) {
-	return c.removeNotifier.CallUnary(ctx, req)
+func (c *notifierServiceClient) RemoveNotifier(ctx context.Context, req *v1.RemoveNotifierRequest) (*v1.RemoveNotifierResponse, error) {
+	response, err := c.removeNotifier.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // TestNotifier calls argon.v1.NotifierService.TestNotifier.
-func (c *notifierServiceClient) TestNotifier(ctx context.Context, req *connect.Request[v1.TestNotifierRequest]) (*connect.Response[v1.TestNotifierResponse], error) {
-	return c.testNotifier.CallUnary(ctx, req)
+func (c *notifierServiceClient) TestNotifier(ctx context.Context, req *v1.TestNotifierRequest) (*v1.TestNotifierResponse, error) {
+	response, err := c.testNotifier.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // NotifierServiceHandler is an implementation of the argon.v1.NotifierService service.
 type NotifierServiceHandler interface {
-	CreateNotifier(context.Context, *connect.Request[v1.CreateNotifierRequest]) (*connect.Response[v1.CreateNotifierResponse], error)
-	ListNotifiers(context.Context, *connect.Request[v1.ListNotifiersRequest]) (*connect.Response[v1.ListNotifiersResponse], error)
-	GetNotifier(context.Context, *connect.Request[v1.GetNotifierRequest]) (*connect.Response[v1.GetNotifierResponse], error)
-	SetNotifier(context.Context, *connect.Request[v1.SetNotifierRequest]) (*connect.Response[v1.SetNotifierResponse], error)
-	RemoveNotifier(context.Context, *connect.Request[v1.RemoveNotifierRequest]) (*connect.Response[v1.RemoveNotifierResponse], error)
+	CreateNotifier(context.Context, *v1.CreateNotifierRequest) (*v1.CreateNotifierResponse, error)
+	ListNotifiers(context.Context, *v1.ListNotifiersRequest) (*v1.ListNotifiersResponse, error)
+	GetNotifier(context.Context, *v1.GetNotifierRequest) (*v1.GetNotifierResponse, error)
+	SetNotifier(context.Context, *v1.SetNotifierRequest) (*v1.SetNotifierResponse, error)
+	RemoveNotifier(context.Context, *v1.RemoveNotifierRequest) (*v1.RemoveNotifierResponse, error)
 	// Sends a test message.
-	TestNotifier(context.Context, *connect.Request[v1.TestNotifierRequest]) (*connect.Response[v1.TestNotifierResponse], error)
+	TestNotifier(context.Context, *v1.TestNotifierRequest) (*v1.TestNotifierResponse, error)
 }
 
 // NewNotifierServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -174,37 +198,37 @@ type NotifierServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewNotifierServiceHandler(svc NotifierServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	notifierServiceMethods := v1.File_argon_v1_notifier_service_proto.Services().ByName("NotifierService").Methods()
-	notifierServiceCreateNotifierHandler := connect.NewUnaryHandler(
+	notifierServiceCreateNotifierHandler := connect.NewUnaryHandlerSimple(
 		NotifierServiceCreateNotifierProcedure,
 		svc.CreateNotifier,
 		connect.WithSchema(notifierServiceMethods.ByName("CreateNotifier")),
 		connect.WithHandlerOptions(opts...),
 	)
-	notifierServiceListNotifiersHandler := connect.NewUnaryHandler(
+	notifierServiceListNotifiersHandler := connect.NewUnaryHandlerSimple(
 		NotifierServiceListNotifiersProcedure,
 		svc.ListNotifiers,
 		connect.WithSchema(notifierServiceMethods.ByName("ListNotifiers")),
 		connect.WithHandlerOptions(opts...),
 	)
-	notifierServiceGetNotifierHandler := connect.NewUnaryHandler(
+	notifierServiceGetNotifierHandler := connect.NewUnaryHandlerSimple(
 		NotifierServiceGetNotifierProcedure,
 		svc.GetNotifier,
 		connect.WithSchema(notifierServiceMethods.ByName("GetNotifier")),
 		connect.WithHandlerOptions(opts...),
 	)
-	notifierServiceSetNotifierHandler := connect.NewUnaryHandler(
+	notifierServiceSetNotifierHandler := connect.NewUnaryHandlerSimple(
 		NotifierServiceSetNotifierProcedure,
 		svc.SetNotifier,
 		connect.WithSchema(notifierServiceMethods.ByName("SetNotifier")),
 		connect.WithHandlerOptions(opts...),
 	)
-	notifierServiceRemoveNotifierHandler := connect.NewUnaryHandler(
+	notifierServiceRemoveNotifierHandler := connect.NewUnaryHandlerSimple(
 		NotifierServiceRemoveNotifierProcedure,
 		svc.RemoveNotifier,
 		connect.WithSchema(notifierServiceMethods.ByName("RemoveNotifier")),
 		connect.WithHandlerOptions(opts...),
 	)
-	notifierServiceTestNotifierHandler := connect.NewUnaryHandler(
+	notifierServiceTestNotifierHandler := connect.NewUnaryHandlerSimple(
 		NotifierServiceTestNotifierProcedure,
 		svc.TestNotifier,
 		connect.WithSchema(notifierServiceMethods.ByName("TestNotifier")),
@@ -233,26 +257,26 @@ func NewNotifierServiceHandler(svc NotifierServiceHandler, opts ...connect.Handl
 // UnimplementedNotifierServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedNotifierServiceHandler struct{}
 
-func (UnimplementedNotifierServiceHandler) CreateNotifier(context.Context, *connect.Request[v1.CreateNotifierRequest]) (*connect.Response[v1.CreateNotifierResponse], error) {
+func (UnimplementedNotifierServiceHandler) CreateNotifier(context.Context, *v1.CreateNotifierRequest) (*v1.CreateNotifierResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.CreateNotifier is not implemented"))
 }
 
-func (UnimplementedNotifierServiceHandler) ListNotifiers(context.Context, *connect.Request[v1.ListNotifiersRequest]) (*connect.Response[v1.ListNotifiersResponse], error) {
+func (UnimplementedNotifierServiceHandler) ListNotifiers(context.Context, *v1.ListNotifiersRequest) (*v1.ListNotifiersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.ListNotifiers is not implemented"))
 }
 
-func (UnimplementedNotifierServiceHandler) GetNotifier(context.Context, *connect.Request[v1.GetNotifierRequest]) (*connect.Response[v1.GetNotifierResponse], error) {
+func (UnimplementedNotifierServiceHandler) GetNotifier(context.Context, *v1.GetNotifierRequest) (*v1.GetNotifierResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.GetNotifier is not implemented"))
 }
 
-func (UnimplementedNotifierServiceHandler) SetNotifier(context.Context, *connect.Request[v1.SetNotifierRequest]) (*connect.Response[v1.SetNotifierResponse], error) {
+func (UnimplementedNotifierServiceHandler) SetNotifier(context.Context, *v1.SetNotifierRequest) (*v1.SetNotifierResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.SetNotifier is not implemented"))
 }
 
-func (UnimplementedNotifierServiceHandler) RemoveNotifier(context.Context, *connect.Request[v1.RemoveNotifierRequest]) (*connect.Response[v1.RemoveNotifierResponse], error) {
+func (UnimplementedNotifierServiceHandler) RemoveNotifier(context.Context, *v1.RemoveNotifierRequest) (*v1.RemoveNotifierResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.RemoveNotifier is not implemented"))
 }
 
-func (UnimplementedNotifierServiceHandler) TestNotifier(context.Context, *connect.Request[v1.TestNotifierRequest]) (*connect.Response[v1.TestNotifierResponse], error) {
+func (UnimplementedNotifierServiceHandler) TestNotifier(context.Context, *v1.TestNotifierRequest) (*v1.TestNotifierResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.TestNotifier is not implemented"))
 }

@@ -57,20 +57,20 @@ const (
 type ResourceServiceClient interface {
 	// Compares documents with the cluster and returns the differences in execution order. It
 	// changes nothing, so it serves as both diff and dry run.
-	PlanApply(context.Context, *connect.Request[v1.PlanApplyRequest]) (*connect.Response[v1.PlanApplyResponse], error)
+	PlanApply(context.Context, *v1.PlanApplyRequest) (*v1.PlanApplyResponse, error)
 	// Creates and updates resources in dependency order. It stops at the first error, does not
 	// roll back, never removes a resource, and does not wait for workloads to start.
-	Apply(context.Context, *connect.Request[v1.ApplyRequest]) (*connect.ServerStreamForClient[v1.ApplyResponse], error)
+	Apply(context.Context, *v1.ApplyRequest) (*connect.ServerStreamForClient[v1.ApplyResponse], error)
 	// Removes one resource. The removal is allowed only if PlanApply would list it for the same files
 	// and selector.
-	Prune(context.Context, *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error)
+	Prune(context.Context, *v1.PruneRequest) (*v1.PruneResponse, error)
 	// Converts a Compose project to documents for PlanApply and Apply. It changes nothing, and reads
 	// only the files in the request.
-	ConvertCompose(context.Context, *connect.Request[v1.ConvertComposeRequest]) (*connect.Response[v1.ConvertComposeResponse], error)
+	ConvertCompose(context.Context, *v1.ConvertComposeRequest) (*v1.ConvertComposeResponse, error)
 	// Exports resources as documents that Apply accepts unchanged.
-	ListResources(context.Context, *connect.Request[v1.ListResourcesRequest]) (*connect.Response[v1.ListResourcesResponse], error)
+	ListResources(context.Context, *v1.ListResourcesRequest) (*v1.ListResourcesResponse, error)
 	// Sends the result of ListResources at once, and again whenever it changes.
-	WatchResources(context.Context, *connect.Request[v1.WatchResourcesRequest]) (*connect.ServerStreamForClient[v1.WatchResourcesResponse], error)
+	WatchResources(context.Context, *v1.WatchResourcesRequest) (*connect.ServerStreamForClient[v1.WatchResourcesResponse], error)
 }
 
 // NewResourceServiceClient constructs a client for the argon.v1.ResourceService service. By
@@ -134,53 +134,69 @@ type resourceServiceClient struct {
 }
 
 // PlanApply calls argon.v1.ResourceService.PlanApply.
-func (c *resourceServiceClient) PlanApply(ctx context.Context, req *connect.Request[v1.PlanApplyRequest]) (*connect.Response[v1.PlanApplyResponse], error) {
-	return c.planApply.CallUnary(ctx, req)
+func (c *resourceServiceClient) PlanApply(ctx context.Context, req *v1.PlanApplyRequest) (*v1.PlanApplyResponse, error) {
+	response, err := c.planApply.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Apply calls argon.v1.ResourceService.Apply.
-func (c *resourceServiceClient) Apply(ctx context.Context, req *connect.Request[v1.ApplyRequest]) (*connect.ServerStreamForClient[v1.ApplyResponse], error) {
-	return c.apply.CallServerStream(ctx, req)
+func (c *resourceServiceClient) Apply(ctx context.Context, req *v1.ApplyRequest) (*connect.ServerStreamForClient[v1.ApplyResponse], error) {
+	return c.apply.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // Prune calls argon.v1.ResourceService.Prune.
-func (c *resourceServiceClient) Prune(ctx context.Context, req *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error) {
-	return c.prune.CallUnary(ctx, req)
+func (c *resourceServiceClient) Prune(ctx context.Context, req *v1.PruneRequest) (*v1.PruneResponse, error) {
+	response, err := c.prune.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ConvertCompose calls argon.v1.ResourceService.ConvertCompose.
-func (c *resourceServiceClient) ConvertCompose(ctx context.Context, req *connect.Request[v1.ConvertComposeRequest]) (*connect.Response[v1.ConvertComposeResponse], error) {
-	return c.convertCompose.CallUnary(ctx, req)
+func (c *resourceServiceClient) ConvertCompose(ctx context.Context, req *v1.ConvertComposeRequest) (*v1.ConvertComposeResponse, error) {
+	response, err := c.convertCompose.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListResources calls argon.v1.ResourceService.ListResources.
-func (c *resourceServiceClient) ListResources(ctx context.Context, req *connect.Request[v1.ListResourcesRequest]) (*connect.Response[v1.ListResourcesResponse], error) {
-	return c.listResources.CallUnary(ctx, req)
+func (c *resourceServiceClient) ListResources(ctx context.Context, req *v1.ListResourcesRequest) (*v1.ListResourcesResponse, error) {
+	response, err := c.listResources.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WatchResources calls argon.v1.ResourceService.WatchResources.
-func (c *resourceServiceClient) WatchResources(ctx context.Context, req *connect.Request[v1.WatchResourcesRequest]) (*connect.ServerStreamForClient[v1.WatchResourcesResponse], error) {
-	return c.watchResources.CallServerStream(ctx, req)
+func (c *resourceServiceClient) WatchResources(ctx context.Context, req *v1.WatchResourcesRequest) (*connect.ServerStreamForClient[v1.WatchResourcesResponse], error) {
+	return c.watchResources.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ResourceServiceHandler is an implementation of the argon.v1.ResourceService service.
 type ResourceServiceHandler interface {
 	// Compares documents with the cluster and returns the differences in execution order. It
 	// changes nothing, so it serves as both diff and dry run.
-	PlanApply(context.Context, *connect.Request[v1.PlanApplyRequest]) (*connect.Response[v1.PlanApplyResponse], error)
+	PlanApply(context.Context, *v1.PlanApplyRequest) (*v1.PlanApplyResponse, error)
 	// Creates and updates resources in dependency order. It stops at the first error, does not
 	// roll back, never removes a resource, and does not wait for workloads to start.
-	Apply(context.Context, *connect.Request[v1.ApplyRequest], *connect.ServerStream[v1.ApplyResponse]) error
+	Apply(context.Context, *v1.ApplyRequest, *connect.ServerStream[v1.ApplyResponse]) error
 	// Removes one resource. The removal is allowed only if PlanApply would list it for the same files
 	// and selector.
-	Prune(context.Context, *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error)
+	Prune(context.Context, *v1.PruneRequest) (*v1.PruneResponse, error)
 	// Converts a Compose project to documents for PlanApply and Apply. It changes nothing, and reads
 	// only the files in the request.
-	ConvertCompose(context.Context, *connect.Request[v1.ConvertComposeRequest]) (*connect.Response[v1.ConvertComposeResponse], error)
+	ConvertCompose(context.Context, *v1.ConvertComposeRequest) (*v1.ConvertComposeResponse, error)
 	// Exports resources as documents that Apply accepts unchanged.
-	ListResources(context.Context, *connect.Request[v1.ListResourcesRequest]) (*connect.Response[v1.ListResourcesResponse], error)
+	ListResources(context.Context, *v1.ListResourcesRequest) (*v1.ListResourcesResponse, error)
 	// Sends the result of ListResources at once, and again whenever it changes.
-	WatchResources(context.Context, *connect.Request[v1.WatchResourcesRequest], *connect.ServerStream[v1.WatchResourcesResponse]) error
+	WatchResources(context.Context, *v1.WatchResourcesRequest, *connect.ServerStream[v1.WatchResourcesResponse]) error
 }
 
 // NewResourceServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -190,37 +206,37 @@ type ResourceServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewResourceServiceHandler(svc ResourceServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	resourceServiceMethods := v1.File_argon_v1_resource_service_proto.Services().ByName("ResourceService").Methods()
-	resourceServicePlanApplyHandler := connect.NewUnaryHandler(
+	resourceServicePlanApplyHandler := connect.NewUnaryHandlerSimple(
 		ResourceServicePlanApplyProcedure,
 		svc.PlanApply,
 		connect.WithSchema(resourceServiceMethods.ByName("PlanApply")),
 		connect.WithHandlerOptions(opts...),
 	)
-	resourceServiceApplyHandler := connect.NewServerStreamHandler(
+	resourceServiceApplyHandler := connect.NewServerStreamHandlerSimple(
 		ResourceServiceApplyProcedure,
 		svc.Apply,
 		connect.WithSchema(resourceServiceMethods.ByName("Apply")),
 		connect.WithHandlerOptions(opts...),
 	)
-	resourceServicePruneHandler := connect.NewUnaryHandler(
+	resourceServicePruneHandler := connect.NewUnaryHandlerSimple(
 		ResourceServicePruneProcedure,
 		svc.Prune,
 		connect.WithSchema(resourceServiceMethods.ByName("Prune")),
 		connect.WithHandlerOptions(opts...),
 	)
-	resourceServiceConvertComposeHandler := connect.NewUnaryHandler(
+	resourceServiceConvertComposeHandler := connect.NewUnaryHandlerSimple(
 		ResourceServiceConvertComposeProcedure,
 		svc.ConvertCompose,
 		connect.WithSchema(resourceServiceMethods.ByName("ConvertCompose")),
 		connect.WithHandlerOptions(opts...),
 	)
-	resourceServiceListResourcesHandler := connect.NewUnaryHandler(
+	resourceServiceListResourcesHandler := connect.NewUnaryHandlerSimple(
 		ResourceServiceListResourcesProcedure,
 		svc.ListResources,
 		connect.WithSchema(resourceServiceMethods.ByName("ListResources")),
 		connect.WithHandlerOptions(opts...),
 	)
-	resourceServiceWatchResourcesHandler := connect.NewServerStreamHandler(
+	resourceServiceWatchResourcesHandler := connect.NewServerStreamHandlerSimple(
 		ResourceServiceWatchResourcesProcedure,
 		svc.WatchResources,
 		connect.WithSchema(resourceServiceMethods.ByName("WatchResources")),
@@ -249,26 +265,26 @@ func NewResourceServiceHandler(svc ResourceServiceHandler, opts ...connect.Handl
 // UnimplementedResourceServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedResourceServiceHandler struct{}
 
-func (UnimplementedResourceServiceHandler) PlanApply(context.Context, *connect.Request[v1.PlanApplyRequest]) (*connect.Response[v1.PlanApplyResponse], error) {
+func (UnimplementedResourceServiceHandler) PlanApply(context.Context, *v1.PlanApplyRequest) (*v1.PlanApplyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ResourceService.PlanApply is not implemented"))
 }
 
-func (UnimplementedResourceServiceHandler) Apply(context.Context, *connect.Request[v1.ApplyRequest], *connect.ServerStream[v1.ApplyResponse]) error {
+func (UnimplementedResourceServiceHandler) Apply(context.Context, *v1.ApplyRequest, *connect.ServerStream[v1.ApplyResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ResourceService.Apply is not implemented"))
 }
 
-func (UnimplementedResourceServiceHandler) Prune(context.Context, *connect.Request[v1.PruneRequest]) (*connect.Response[v1.PruneResponse], error) {
+func (UnimplementedResourceServiceHandler) Prune(context.Context, *v1.PruneRequest) (*v1.PruneResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ResourceService.Prune is not implemented"))
 }
 
-func (UnimplementedResourceServiceHandler) ConvertCompose(context.Context, *connect.Request[v1.ConvertComposeRequest]) (*connect.Response[v1.ConvertComposeResponse], error) {
+func (UnimplementedResourceServiceHandler) ConvertCompose(context.Context, *v1.ConvertComposeRequest) (*v1.ConvertComposeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ResourceService.ConvertCompose is not implemented"))
 }
 
-func (UnimplementedResourceServiceHandler) ListResources(context.Context, *connect.Request[v1.ListResourcesRequest]) (*connect.Response[v1.ListResourcesResponse], error) {
+func (UnimplementedResourceServiceHandler) ListResources(context.Context, *v1.ListResourcesRequest) (*v1.ListResourcesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ResourceService.ListResources is not implemented"))
 }
 
-func (UnimplementedResourceServiceHandler) WatchResources(context.Context, *connect.Request[v1.WatchResourcesRequest], *connect.ServerStream[v1.WatchResourcesResponse]) error {
+func (UnimplementedResourceServiceHandler) WatchResources(context.Context, *v1.WatchResourcesRequest, *connect.ServerStream[v1.WatchResourcesResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ResourceService.WatchResources is not implemented"))
 }

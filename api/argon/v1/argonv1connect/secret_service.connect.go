@@ -57,21 +57,21 @@ const (
 // SecretServiceClient is a client for the argon.v1.SecretService service.
 type SecretServiceClient interface {
 	// Creates a secret or sets a new value. App instances that use it are replaced one at a time.
-	SetSecret(context.Context, *connect.Request[v1.SetSecretRequest]) (*connect.Response[v1.SetSecretResponse], error)
-	ListSecrets(context.Context, *connect.Request[v1.ListSecretsRequest]) (*connect.Response[v1.ListSecretsResponse], error)
+	SetSecret(context.Context, *v1.SetSecretRequest) (*v1.SetSecretResponse, error)
+	ListSecrets(context.Context, *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error)
 	// Removes a secret. It fails while an app uses the secret.
-	RemoveSecret(context.Context, *connect.Request[v1.RemoveSecretRequest]) (*connect.Response[v1.RemoveSecretResponse], error)
+	RemoveSecret(context.Context, *v1.RemoveSecretRequest) (*v1.RemoveSecretResponse, error)
 	// Starts a rotation of the secret encryption key and streams its progress. If a rotation is
 	// already in progress, it streams the progress of that one. The rotation continues if the caller
 	// disconnects. It ends when all secrets are re-encrypted and the servers have deleted the old
 	// key.
-	RotateSecretKey(context.Context, *connect.Request[v1.RotateSecretKeyRequest]) (*connect.ServerStreamForClient[v1.RotateSecretKeyResponse], error)
+	RotateSecretKey(context.Context, *v1.RotateSecretKeyRequest) (*connect.ServerStreamForClient[v1.RotateSecretKeyResponse], error)
 	// Returns a secret encryption key if the called server has it. Only servers that may vote can call
 	// it.
-	FetchSecretKey(context.Context, *connect.Request[v1.FetchSecretKeyRequest]) (*connect.Response[v1.FetchSecretKeyResponse], error)
+	FetchSecretKey(context.Context, *v1.FetchSecretKeyRequest) (*v1.FetchSecretKeyResponse, error)
 	// Returns the value of a secret that a machine or an app instance uses. Confined servers, which
 	// have no encryption key, call it on a voter for the workloads assigned to them.
-	FetchSecretValue(context.Context, *connect.Request[v1.FetchSecretValueRequest]) (*connect.Response[v1.FetchSecretValueResponse], error)
+	FetchSecretValue(context.Context, *v1.FetchSecretValueRequest) (*v1.FetchSecretValueResponse, error)
 }
 
 // NewSecretServiceClient constructs a client for the argon.v1.SecretService service. By default, it
@@ -135,53 +135,73 @@ type secretServiceClient struct {
 }
 
 // SetSecret calls argon.v1.SecretService.SetSecret.
-func (c *secretServiceClient) SetSecret(ctx context.Context, req *connect.Request[v1.SetSecretRequest]) (*connect.Response[v1.SetSecretResponse], error) {
-	return c.setSecret.CallUnary(ctx, req)
+func (c *secretServiceClient) SetSecret(ctx context.Context, req *v1.SetSecretRequest) (*v1.SetSecretResponse, error) {
+	response, err := c.setSecret.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListSecrets calls argon.v1.SecretService.ListSecrets.
-func (c *secretServiceClient) ListSecrets(ctx context.Context, req *connect.Request[v1.ListSecretsRequest]) (*connect.Response[v1.ListSecretsResponse], error) {
-	return c.listSecrets.CallUnary(ctx, req)
+func (c *secretServiceClient) ListSecrets(ctx context.Context, req *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error) {
+	response, err := c.listSecrets.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveSecret calls argon.v1.SecretService.RemoveSecret.
-func (c *secretServiceClient) RemoveSecret(ctx context.Context, req *connect.Request[v1.RemoveSecretRequest]) (*connect.Response[v1.RemoveSecretResponse], error) {
-	return c.removeSecret.CallUnary(ctx, req)
+func (c *secretServiceClient) RemoveSecret(ctx context.Context, req *v1.RemoveSecretRequest) (*v1.RemoveSecretResponse, error) {
+	response, err := c.removeSecret.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RotateSecretKey calls argon.v1.SecretService.RotateSecretKey.
-func (c *secretServiceClient) RotateSecretKey(ctx context.Context, req *connect.Request[v1.RotateSecretKeyRequest]) (*connect.ServerStreamForClient[v1.RotateSecretKeyResponse], error) {
-	return c.rotateSecretKey.CallServerStream(ctx, req)
+func (c *secretServiceClient) RotateSecretKey(ctx context.Context, req *v1.RotateSecretKeyRequest) (*connect.ServerStreamForClient[v1.RotateSecretKeyResponse], error) {
+	return c.rotateSecretKey.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // FetchSecretKey calls argon.v1.SecretService.FetchSecretKey.
-func (c *secretServiceClient) FetchSecretKey(ctx context.Context, req *connect.Request[v1.FetchSecretKeyRequest]) (*connect.Response[v1.FetchSecretKeyResponse], error) {
-	return c.fetchSecretKey.CallUnary(ctx, req)
+func (c *secretServiceClient) FetchSecretKey(ctx context.Context, req *v1.FetchSecretKeyRequest) (*v1.FetchSecretKeyResponse, error) {
+	response, err := c.fetchSecretKey.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // FetchSecretValue calls argon.v1.SecretService.FetchSecretValue.
-func (c *secretServiceClient) FetchSecretValue(ctx context.Context, req *connect.Request[v1.FetchSecretValueRequest]) (*connect.Response[v1.FetchSecretValueResponse], error) {
-	return c.fetchSecretValue.CallUnary(ctx, req)
+func (c *secretServiceClient) FetchSecretValue(ctx context.Context, req *v1.FetchSecretValueRequest) (*v1.FetchSecretValueResponse, error) {
+	response, err := c.fetchSecretValue.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SecretServiceHandler is an implementation of the argon.v1.SecretService service.
 type SecretServiceHandler interface {
 	// Creates a secret or sets a new value. App instances that use it are replaced one at a time.
-	SetSecret(context.Context, *connect.Request[v1.SetSecretRequest]) (*connect.Response[v1.SetSecretResponse], error)
-	ListSecrets(context.Context, *connect.Request[v1.ListSecretsRequest]) (*connect.Response[v1.ListSecretsResponse], error)
+	SetSecret(context.Context, *v1.SetSecretRequest) (*v1.SetSecretResponse, error)
+	ListSecrets(context.Context, *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error)
 	// Removes a secret. It fails while an app uses the secret.
-	RemoveSecret(context.Context, *connect.Request[v1.RemoveSecretRequest]) (*connect.Response[v1.RemoveSecretResponse], error)
+	RemoveSecret(context.Context, *v1.RemoveSecretRequest) (*v1.RemoveSecretResponse, error)
 	// Starts a rotation of the secret encryption key and streams its progress. If a rotation is
 	// already in progress, it streams the progress of that one. The rotation continues if the caller
 	// disconnects. It ends when all secrets are re-encrypted and the servers have deleted the old
 	// key.
-	RotateSecretKey(context.Context, *connect.Request[v1.RotateSecretKeyRequest], *connect.ServerStream[v1.RotateSecretKeyResponse]) error
+	RotateSecretKey(context.Context, *v1.RotateSecretKeyRequest, *connect.ServerStream[v1.RotateSecretKeyResponse]) error
 	// Returns a secret encryption key if the called server has it. Only servers that may vote can call
 	// it.
-	FetchSecretKey(context.Context, *connect.Request[v1.FetchSecretKeyRequest]) (*connect.Response[v1.FetchSecretKeyResponse], error)
+	FetchSecretKey(context.Context, *v1.FetchSecretKeyRequest) (*v1.FetchSecretKeyResponse, error)
 	// Returns the value of a secret that a machine or an app instance uses. Confined servers, which
 	// have no encryption key, call it on a voter for the workloads assigned to them.
-	FetchSecretValue(context.Context, *connect.Request[v1.FetchSecretValueRequest]) (*connect.Response[v1.FetchSecretValueResponse], error)
+	FetchSecretValue(context.Context, *v1.FetchSecretValueRequest) (*v1.FetchSecretValueResponse, error)
 }
 
 // NewSecretServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -191,37 +211,37 @@ type SecretServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewSecretServiceHandler(svc SecretServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	secretServiceMethods := v1.File_argon_v1_secret_service_proto.Services().ByName("SecretService").Methods()
-	secretServiceSetSecretHandler := connect.NewUnaryHandler(
+	secretServiceSetSecretHandler := connect.NewUnaryHandlerSimple(
 		SecretServiceSetSecretProcedure,
 		svc.SetSecret,
 		connect.WithSchema(secretServiceMethods.ByName("SetSecret")),
 		connect.WithHandlerOptions(opts...),
 	)
-	secretServiceListSecretsHandler := connect.NewUnaryHandler(
+	secretServiceListSecretsHandler := connect.NewUnaryHandlerSimple(
 		SecretServiceListSecretsProcedure,
 		svc.ListSecrets,
 		connect.WithSchema(secretServiceMethods.ByName("ListSecrets")),
 		connect.WithHandlerOptions(opts...),
 	)
-	secretServiceRemoveSecretHandler := connect.NewUnaryHandler(
+	secretServiceRemoveSecretHandler := connect.NewUnaryHandlerSimple(
 		SecretServiceRemoveSecretProcedure,
 		svc.RemoveSecret,
 		connect.WithSchema(secretServiceMethods.ByName("RemoveSecret")),
 		connect.WithHandlerOptions(opts...),
 	)
-	secretServiceRotateSecretKeyHandler := connect.NewServerStreamHandler(
+	secretServiceRotateSecretKeyHandler := connect.NewServerStreamHandlerSimple(
 		SecretServiceRotateSecretKeyProcedure,
 		svc.RotateSecretKey,
 		connect.WithSchema(secretServiceMethods.ByName("RotateSecretKey")),
 		connect.WithHandlerOptions(opts...),
 	)
-	secretServiceFetchSecretKeyHandler := connect.NewUnaryHandler(
+	secretServiceFetchSecretKeyHandler := connect.NewUnaryHandlerSimple(
 		SecretServiceFetchSecretKeyProcedure,
 		svc.FetchSecretKey,
 		connect.WithSchema(secretServiceMethods.ByName("FetchSecretKey")),
 		connect.WithHandlerOptions(opts...),
 	)
-	secretServiceFetchSecretValueHandler := connect.NewUnaryHandler(
+	secretServiceFetchSecretValueHandler := connect.NewUnaryHandlerSimple(
 		SecretServiceFetchSecretValueProcedure,
 		svc.FetchSecretValue,
 		connect.WithSchema(secretServiceMethods.ByName("FetchSecretValue")),
@@ -250,26 +270,26 @@ func NewSecretServiceHandler(svc SecretServiceHandler, opts ...connect.HandlerOp
 // UnimplementedSecretServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedSecretServiceHandler struct{}
 
-func (UnimplementedSecretServiceHandler) SetSecret(context.Context, *connect.Request[v1.SetSecretRequest]) (*connect.Response[v1.SetSecretResponse], error) {
+func (UnimplementedSecretServiceHandler) SetSecret(context.Context, *v1.SetSecretRequest) (*v1.SetSecretResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.SetSecret is not implemented"))
 }
 
-func (UnimplementedSecretServiceHandler) ListSecrets(context.Context, *connect.Request[v1.ListSecretsRequest]) (*connect.Response[v1.ListSecretsResponse], error) {
+func (UnimplementedSecretServiceHandler) ListSecrets(context.Context, *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.ListSecrets is not implemented"))
 }
 
-func (UnimplementedSecretServiceHandler) RemoveSecret(context.Context, *connect.Request[v1.RemoveSecretRequest]) (*connect.Response[v1.RemoveSecretResponse], error) {
+func (UnimplementedSecretServiceHandler) RemoveSecret(context.Context, *v1.RemoveSecretRequest) (*v1.RemoveSecretResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.RemoveSecret is not implemented"))
 }
 
-func (UnimplementedSecretServiceHandler) RotateSecretKey(context.Context, *connect.Request[v1.RotateSecretKeyRequest], *connect.ServerStream[v1.RotateSecretKeyResponse]) error {
+func (UnimplementedSecretServiceHandler) RotateSecretKey(context.Context, *v1.RotateSecretKeyRequest, *connect.ServerStream[v1.RotateSecretKeyResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.RotateSecretKey is not implemented"))
 }
 
-func (UnimplementedSecretServiceHandler) FetchSecretKey(context.Context, *connect.Request[v1.FetchSecretKeyRequest]) (*connect.Response[v1.FetchSecretKeyResponse], error) {
+func (UnimplementedSecretServiceHandler) FetchSecretKey(context.Context, *v1.FetchSecretKeyRequest) (*v1.FetchSecretKeyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.FetchSecretKey is not implemented"))
 }
 
-func (UnimplementedSecretServiceHandler) FetchSecretValue(context.Context, *connect.Request[v1.FetchSecretValueRequest]) (*connect.Response[v1.FetchSecretValueResponse], error) {
+func (UnimplementedSecretServiceHandler) FetchSecretValue(context.Context, *v1.FetchSecretValueRequest) (*v1.FetchSecretValueResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.FetchSecretValue is not implemented"))
 }

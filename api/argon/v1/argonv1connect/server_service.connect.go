@@ -82,50 +82,50 @@ const (
 
 // ServerServiceClient is a client for the argon.v1.ServerService service.
 type ServerServiceClient interface {
-	ListServers(context.Context, *connect.Request[v1.ListServersRequest]) (*connect.Response[v1.ListServersResponse], error)
-	GetServer(context.Context, *connect.Request[v1.GetServerRequest]) (*connect.Response[v1.GetServerResponse], error)
+	ListServers(context.Context, *v1.ListServersRequest) (*v1.ListServersResponse, error)
+	GetServer(context.Context, *v1.GetServerRequest) (*v1.GetServerResponse, error)
 	// Removes a server. The call fails while the server runs machines or holds the only in-sync
 	// replica of a volume. The force field overrides these checks, but only after the server's lease
 	// has expired.
-	RemoveServer(context.Context, *connect.Request[v1.RemoveServerRequest]) (*connect.Response[v1.RemoveServerResponse], error)
+	RemoveServer(context.Context, *v1.RemoveServerRequest) (*v1.RemoveServerResponse, error)
 	// Records the caller's assurance that a server without a lease is powered off, which releases its
 	// workloads for failover. If the server is still running, they may then run twice.
-	ConfirmServerOff(context.Context, *connect.Request[v1.ConfirmServerOffRequest]) (*connect.Response[v1.ConfirmServerOffResponse], error)
+	ConfirmServerOff(context.Context, *v1.ConfirmServerOffRequest) (*v1.ConfirmServerOffResponse, error)
 	// Requests a drain of a server. ServerView shows the progress.
-	DrainServer(context.Context, *connect.Request[v1.DrainServerRequest]) (*connect.Response[v1.DrainServerResponse], error)
+	DrainServer(context.Context, *v1.DrainServerRequest) (*v1.DrainServerResponse, error)
 	// Lets a drained server accept machines and replicas again.
-	ActivateServer(context.Context, *connect.Request[v1.ActivateServerRequest]) (*connect.Response[v1.ActivateServerResponse], error)
+	ActivateServer(context.Context, *v1.ActivateServerRequest) (*v1.ActivateServerResponse, error)
 	// Changes the address at which other servers reach a server. It must be one of the host's
 	// addresses. The server's daemon restarts, and its machines keep running.
-	SetServer(context.Context, *connect.Request[v1.SetServerRequest]) (*connect.Response[v1.SetServerResponse], error)
+	SetServer(context.Context, *v1.SetServerRequest) (*v1.SetServerResponse, error)
 	// Sets a server's roles. It returns once the change is recorded.
-	SetServerRoles(context.Context, *connect.Request[v1.SetServerRolesRequest]) (*connect.Response[v1.SetServerRolesResponse], error)
+	SetServerRoles(context.Context, *v1.SetServerRolesRequest) (*v1.SetServerRolesResponse, error)
 	// Restores contact in both directions between this server and other servers of the cluster whose
 	// addresses have changed. It works without a quorum.
-	DiscoverServers(context.Context, *connect.Request[v1.DiscoverServersRequest]) (*connect.Response[v1.DiscoverServersResponse], error)
+	DiscoverServers(context.Context, *v1.DiscoverServersRequest) (*v1.DiscoverServersResponse, error)
 	// Announces the calling server's endpoint, authenticated by its certificate, and returns the known
 	// endpoints of other servers. It is for servers only and works without a quorum.
-	Introduce(context.Context, *connect.Request[v1.IntroduceRequest]) (*connect.Response[v1.IntroduceResponse], error)
+	Introduce(context.Context, *v1.IntroduceRequest) (*v1.IntroduceResponse, error)
 	// Streams the log of a server's daemon and supervisor. For the called server, it works without a
 	// quorum and before a cluster exists.
-	ReadLog(context.Context, *connect.Request[v1.ReadLogRequest]) (*connect.ServerStreamForClient[v1.ReadLogResponse], error)
+	ReadLog(context.Context, *v1.ReadLogRequest) (*connect.ServerStreamForClient[v1.ReadLogResponse], error)
 	// Streams a server's diagnostic files, without secrets. Like ReadLog, it works without a quorum and
 	// before a cluster exists.
-	Diagnose(context.Context, *connect.Request[v1.DiagnoseRequest]) (*connect.ServerStreamForClient[v1.DiagnoseResponse], error)
+	Diagnose(context.Context, *v1.DiagnoseRequest) (*connect.ServerStreamForClient[v1.DiagnoseResponse], error)
 	// Looks up the route to an address in the kernel of a server's host. No packet is sent.
-	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
+	FindRoute(context.Context, *v1.FindRouteRequest) (*v1.FindRouteResponse, error)
 	// Returns the anti-spoofing counters of the NICs on the server that receives the request.
-	GetNicCounters(context.Context, *connect.Request[v1.GetNicCountersRequest]) (*connect.Response[v1.GetNicCountersResponse], error)
+	GetNicCounters(context.Context, *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error)
 	// Lists the replicas, processes, mounts and sockets that the receiving server holds for workloads
 	// and volumes.
-	GetHostResources(context.Context, *connect.Request[v1.GetHostResourcesRequest]) (*connect.Response[v1.GetHostResourcesResponse], error)
+	GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error)
 	// Adds a disk to a server. The path may be an empty device, an empty directory, or a disk that this
 	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
 	// are adopted.
-	AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error)
+	AddDisk(context.Context, *v1.AddDiskRequest) (*v1.AddDiskResponse, error)
 	// Changes a disk's class or evacuates the disk. It fails if the disk's replicas cannot be placed
 	// elsewhere.
-	SetDisk(context.Context, *connect.Request[v1.SetDiskRequest]) (*connect.Response[v1.SetDiskResponse], error)
+	SetDisk(context.Context, *v1.SetDiskRequest) (*v1.SetDiskResponse, error)
 }
 
 // NewServerServiceClient constructs a client for the argon.v1.ServerService service. By default, it
@@ -266,136 +266,196 @@ type serverServiceClient struct {
 }
 
 // ListServers calls argon.v1.ServerService.ListServers.
-func (c *serverServiceClient) ListServers(ctx context.Context, req *connect.Request[v1.ListServersRequest]) (*connect.Response[v1.ListServersResponse], error) {
-	return c.listServers.CallUnary(ctx, req)
+func (c *serverServiceClient) ListServers(ctx context.Context, req *v1.ListServersRequest) (*v1.ListServersResponse, error) {
+	response, err := c.listServers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetServer calls argon.v1.ServerService.GetServer.
-func (c *serverServiceClient) GetServer(ctx context.Context, req *connect.Request[v1.GetServerRequest]) (*connect.Response[v1.GetServerResponse], error) {
-	return c.getServer.CallUnary(ctx, req)
+func (c *serverServiceClient) GetServer(ctx context.Context, req *v1.GetServerRequest) (*v1.GetServerResponse, error) {
+	response, err := c.getServer.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveServer calls argon.v1.ServerService.RemoveServer.
-func (c *serverServiceClient) RemoveServer(ctx context.Context, req *connect.Request[v1.RemoveServerRequest]) (*connect.Response[v1.RemoveServerResponse], error) {
-	return c.removeServer.CallUnary(ctx, req)
+func (c *serverServiceClient) RemoveServer(ctx context.Context, req *v1.RemoveServerRequest) (*v1.RemoveServerResponse, error) {
+	response, err := c.removeServer.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ConfirmServerOff calls argon.v1.ServerService.ConfirmServerOff.
-func (c *serverServiceClient) ConfirmServerOff(ctx context.Context, req *connect.Request[v1.ConfirmServerOffRequest]) (*connect.Response[v1.ConfirmServerOffResponse], error) {
-	return c.confirmServerOff.CallUnary(ctx, req)
+func (c *serverServiceClient) ConfirmServerOff(ctx context.Context, req *v1.ConfirmServerOffRequest) (*v1.ConfirmServerOffResponse, error) {
+	response, err := c.confirmServerOff.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DrainServer calls argon.v1.ServerService.DrainServer.
-func (c *serverServiceClient) DrainServer(ctx context.Context, req *connect.Request[v1.DrainServerRequest]) (*connect.Response[v1.DrainServerResponse], error) {
-	return c.drainServer.CallUnary(ctx, req)
+func (c *serverServiceClient) DrainServer(ctx context.Context, req *v1.DrainServerRequest) (*v1.DrainServerResponse, error) {
+	response, err := c.drainServer.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ActivateServer calls argon.v1.ServerService.ActivateServer.
-func (c *serverServiceClient) ActivateServer(ctx context.Context, req *connect.Request[v1.ActivateServerRequest]) (*connect.Response[v1.ActivateServerResponse], error) {
-	return c.activateServer.CallUnary(ctx, req)
+func (c *serverServiceClient) ActivateServer(ctx context.Context, req *v1.ActivateServerRequest) (*v1.ActivateServerResponse, error) {
+	response, err := c.activateServer.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetServer calls argon.v1.ServerService.SetServer.
-func (c *serverServiceClient) SetServer(ctx context.Context, req *connect.Request[v1.SetServerRequest]) (*connect.Response[v1.SetServerResponse], error) {
-	return c.setServer.CallUnary(ctx, req)
+func (c *serverServiceClient) SetServer(ctx context.Context, req *v1.SetServerRequest) (*v1.SetServerResponse, error) {
+	response, err := c.setServer.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetServerRoles calls argon.v1.ServerService.SetServerRoles.
-func (c *serverServiceClient) SetServerRoles(ctx context.Context, req *connect.Request[v1.SetServerRolesRequest]) (*connect.Response[v1.SetServerRolesResponse], error) {
-	return c.setServerRoles.CallUnary(ctx, req)
+func (c *serverServiceClient) SetServerRoles(ctx context.Context, req *v1.SetServerRolesRequest) (*v1.SetServerRolesResponse, error) {
+	response, err := c.setServerRoles.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // DiscoverServers calls argon.v1.ServerService.DiscoverServers.
-func (c *serverServiceClient) DiscoverServers(ctx context.Context, req *connect.Request[v1.DiscoverServersRequest]) (*connect.Response[v1.DiscoverServersResponse], error) {
-	return c.discoverServers.CallUnary(ctx, req)
+func (c *serverServiceClient) DiscoverServers(ctx context.Context, req *v1.DiscoverServersRequest) (*v1.DiscoverServersResponse, error) {
+	response, err := c.discoverServers.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // Introduce calls argon.v1.ServerService.Introduce.
-func (c *serverServiceClient) Introduce(ctx context.Context, req *connect.Request[v1.IntroduceRequest]) (*connect.Response[v1.IntroduceResponse], error) {
-	return c.introduce.CallUnary(ctx, req)
+func (c *serverServiceClient) Introduce(ctx context.Context, req *v1.IntroduceRequest) (*v1.IntroduceResponse, error) {
+	response, err := c.introduce.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReadLog calls argon.v1.ServerService.ReadLog.
-func (c *serverServiceClient) ReadLog(ctx context.Context, req *connect.Request[v1.ReadLogRequest]) (*connect.ServerStreamForClient[v1.ReadLogResponse], error) {
-	return c.readLog.CallServerStream(ctx, req)
+func (c *serverServiceClient) ReadLog(ctx context.Context, req *v1.ReadLogRequest) (*connect.ServerStreamForClient[v1.ReadLogResponse], error) {
+	return c.readLog.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // Diagnose calls argon.v1.ServerService.Diagnose.
-func (c *serverServiceClient) Diagnose(ctx context.Context, req *connect.Request[v1.DiagnoseRequest]) (*connect.ServerStreamForClient[v1.DiagnoseResponse], error) {
-	return c.diagnose.CallServerStream(ctx, req)
+func (c *serverServiceClient) Diagnose(ctx context.Context, req *v1.DiagnoseRequest) (*connect.ServerStreamForClient[v1.DiagnoseResponse], error) {
+	return c.diagnose.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // FindRoute calls argon.v1.ServerService.FindRoute.
-func (c *serverServiceClient) FindRoute(ctx context.Context, req *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error) {
-	return c.findRoute.CallUnary(ctx, req)
+func (c *serverServiceClient) FindRoute(ctx context.Context, req *v1.FindRouteRequest) (*v1.FindRouteResponse, error) {
+	response, err := c.findRoute.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetNicCounters calls argon.v1.ServerService.GetNicCounters.
-func (c *serverServiceClient) GetNicCounters(ctx context.Context, req *connect.Request[v1.GetNicCountersRequest]) (*connect.Response[v1.GetNicCountersResponse], error) {
-	return c.getNicCounters.CallUnary(ctx, req)
+func (c *serverServiceClient) GetNicCounters(ctx context.Context, req *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error) {
+	response, err := c.getNicCounters.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetHostResources calls argon.v1.ServerService.GetHostResources.
-func (c *serverServiceClient) GetHostResources(ctx context.Context, req *connect.Request[v1.GetHostResourcesRequest]) (*connect.Response[v1.GetHostResourcesResponse], error) {
-	return c.getHostResources.CallUnary(ctx, req)
+func (c *serverServiceClient) GetHostResources(ctx context.Context, req *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error) {
+	response, err := c.getHostResources.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AddDisk calls argon.v1.ServerService.AddDisk.
-func (c *serverServiceClient) AddDisk(ctx context.Context, req *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error) {
-	return c.addDisk.CallUnary(ctx, req)
+func (c *serverServiceClient) AddDisk(ctx context.Context, req *v1.AddDiskRequest) (*v1.AddDiskResponse, error) {
+	response, err := c.addDisk.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetDisk calls argon.v1.ServerService.SetDisk.
-func (c *serverServiceClient) SetDisk(ctx context.Context, req *connect.Request[v1.SetDiskRequest]) (*connect.Response[v1.SetDiskResponse], error) {
-	return c.setDisk.CallUnary(ctx, req)
+func (c *serverServiceClient) SetDisk(ctx context.Context, req *v1.SetDiskRequest) (*v1.SetDiskResponse, error) {
+	response, err := c.setDisk.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ServerServiceHandler is an implementation of the argon.v1.ServerService service.
 type ServerServiceHandler interface {
-	ListServers(context.Context, *connect.Request[v1.ListServersRequest]) (*connect.Response[v1.ListServersResponse], error)
-	GetServer(context.Context, *connect.Request[v1.GetServerRequest]) (*connect.Response[v1.GetServerResponse], error)
+	ListServers(context.Context, *v1.ListServersRequest) (*v1.ListServersResponse, error)
+	GetServer(context.Context, *v1.GetServerRequest) (*v1.GetServerResponse, error)
 	// Removes a server. The call fails while the server runs machines or holds the only in-sync
 	// replica of a volume. The force field overrides these checks, but only after the server's lease
 	// has expired.
-	RemoveServer(context.Context, *connect.Request[v1.RemoveServerRequest]) (*connect.Response[v1.RemoveServerResponse], error)
+	RemoveServer(context.Context, *v1.RemoveServerRequest) (*v1.RemoveServerResponse, error)
 	// Records the caller's assurance that a server without a lease is powered off, which releases its
 	// workloads for failover. If the server is still running, they may then run twice.
-	ConfirmServerOff(context.Context, *connect.Request[v1.ConfirmServerOffRequest]) (*connect.Response[v1.ConfirmServerOffResponse], error)
+	ConfirmServerOff(context.Context, *v1.ConfirmServerOffRequest) (*v1.ConfirmServerOffResponse, error)
 	// Requests a drain of a server. ServerView shows the progress.
-	DrainServer(context.Context, *connect.Request[v1.DrainServerRequest]) (*connect.Response[v1.DrainServerResponse], error)
+	DrainServer(context.Context, *v1.DrainServerRequest) (*v1.DrainServerResponse, error)
 	// Lets a drained server accept machines and replicas again.
-	ActivateServer(context.Context, *connect.Request[v1.ActivateServerRequest]) (*connect.Response[v1.ActivateServerResponse], error)
+	ActivateServer(context.Context, *v1.ActivateServerRequest) (*v1.ActivateServerResponse, error)
 	// Changes the address at which other servers reach a server. It must be one of the host's
 	// addresses. The server's daemon restarts, and its machines keep running.
-	SetServer(context.Context, *connect.Request[v1.SetServerRequest]) (*connect.Response[v1.SetServerResponse], error)
+	SetServer(context.Context, *v1.SetServerRequest) (*v1.SetServerResponse, error)
 	// Sets a server's roles. It returns once the change is recorded.
-	SetServerRoles(context.Context, *connect.Request[v1.SetServerRolesRequest]) (*connect.Response[v1.SetServerRolesResponse], error)
+	SetServerRoles(context.Context, *v1.SetServerRolesRequest) (*v1.SetServerRolesResponse, error)
 	// Restores contact in both directions between this server and other servers of the cluster whose
 	// addresses have changed. It works without a quorum.
-	DiscoverServers(context.Context, *connect.Request[v1.DiscoverServersRequest]) (*connect.Response[v1.DiscoverServersResponse], error)
+	DiscoverServers(context.Context, *v1.DiscoverServersRequest) (*v1.DiscoverServersResponse, error)
 	// Announces the calling server's endpoint, authenticated by its certificate, and returns the known
 	// endpoints of other servers. It is for servers only and works without a quorum.
-	Introduce(context.Context, *connect.Request[v1.IntroduceRequest]) (*connect.Response[v1.IntroduceResponse], error)
+	Introduce(context.Context, *v1.IntroduceRequest) (*v1.IntroduceResponse, error)
 	// Streams the log of a server's daemon and supervisor. For the called server, it works without a
 	// quorum and before a cluster exists.
-	ReadLog(context.Context, *connect.Request[v1.ReadLogRequest], *connect.ServerStream[v1.ReadLogResponse]) error
+	ReadLog(context.Context, *v1.ReadLogRequest, *connect.ServerStream[v1.ReadLogResponse]) error
 	// Streams a server's diagnostic files, without secrets. Like ReadLog, it works without a quorum and
 	// before a cluster exists.
-	Diagnose(context.Context, *connect.Request[v1.DiagnoseRequest], *connect.ServerStream[v1.DiagnoseResponse]) error
+	Diagnose(context.Context, *v1.DiagnoseRequest, *connect.ServerStream[v1.DiagnoseResponse]) error
 	// Looks up the route to an address in the kernel of a server's host. No packet is sent.
-	FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error)
+	FindRoute(context.Context, *v1.FindRouteRequest) (*v1.FindRouteResponse, error)
 	// Returns the anti-spoofing counters of the NICs on the server that receives the request.
-	GetNicCounters(context.Context, *connect.Request[v1.GetNicCountersRequest]) (*connect.Response[v1.GetNicCountersResponse], error)
+	GetNicCounters(context.Context, *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error)
 	// Lists the replicas, processes, mounts and sockets that the receiving server holds for workloads
 	// and volumes.
-	GetHostResources(context.Context, *connect.Request[v1.GetHostResourcesRequest]) (*connect.Response[v1.GetHostResourcesResponse], error)
+	GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error)
 	// Adds a disk to a server. The path may be an empty device, an empty directory, or a disk that this
 	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
 	// are adopted.
-	AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error)
+	AddDisk(context.Context, *v1.AddDiskRequest) (*v1.AddDiskResponse, error)
 	// Changes a disk's class or evacuates the disk. It fails if the disk's replicas cannot be placed
 	// elsewhere.
-	SetDisk(context.Context, *connect.Request[v1.SetDiskRequest]) (*connect.Response[v1.SetDiskResponse], error)
+	SetDisk(context.Context, *v1.SetDiskRequest) (*v1.SetDiskResponse, error)
 }
 
 // NewServerServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -405,103 +465,103 @@ type ServerServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	serverServiceMethods := v1.File_argon_v1_server_service_proto.Services().ByName("ServerService").Methods()
-	serverServiceListServersHandler := connect.NewUnaryHandler(
+	serverServiceListServersHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceListServersProcedure,
 		svc.ListServers,
 		connect.WithSchema(serverServiceMethods.ByName("ListServers")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceGetServerHandler := connect.NewUnaryHandler(
+	serverServiceGetServerHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceGetServerProcedure,
 		svc.GetServer,
 		connect.WithSchema(serverServiceMethods.ByName("GetServer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceRemoveServerHandler := connect.NewUnaryHandler(
+	serverServiceRemoveServerHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceRemoveServerProcedure,
 		svc.RemoveServer,
 		connect.WithSchema(serverServiceMethods.ByName("RemoveServer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceConfirmServerOffHandler := connect.NewUnaryHandler(
+	serverServiceConfirmServerOffHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceConfirmServerOffProcedure,
 		svc.ConfirmServerOff,
 		connect.WithSchema(serverServiceMethods.ByName("ConfirmServerOff")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceDrainServerHandler := connect.NewUnaryHandler(
+	serverServiceDrainServerHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceDrainServerProcedure,
 		svc.DrainServer,
 		connect.WithSchema(serverServiceMethods.ByName("DrainServer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceActivateServerHandler := connect.NewUnaryHandler(
+	serverServiceActivateServerHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceActivateServerProcedure,
 		svc.ActivateServer,
 		connect.WithSchema(serverServiceMethods.ByName("ActivateServer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceSetServerHandler := connect.NewUnaryHandler(
+	serverServiceSetServerHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceSetServerProcedure,
 		svc.SetServer,
 		connect.WithSchema(serverServiceMethods.ByName("SetServer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceSetServerRolesHandler := connect.NewUnaryHandler(
+	serverServiceSetServerRolesHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceSetServerRolesProcedure,
 		svc.SetServerRoles,
 		connect.WithSchema(serverServiceMethods.ByName("SetServerRoles")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceDiscoverServersHandler := connect.NewUnaryHandler(
+	serverServiceDiscoverServersHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceDiscoverServersProcedure,
 		svc.DiscoverServers,
 		connect.WithSchema(serverServiceMethods.ByName("DiscoverServers")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceIntroduceHandler := connect.NewUnaryHandler(
+	serverServiceIntroduceHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceIntroduceProcedure,
 		svc.Introduce,
 		connect.WithSchema(serverServiceMethods.ByName("Introduce")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceReadLogHandler := connect.NewServerStreamHandler(
+	serverServiceReadLogHandler := connect.NewServerStreamHandlerSimple(
 		ServerServiceReadLogProcedure,
 		svc.ReadLog,
 		connect.WithSchema(serverServiceMethods.ByName("ReadLog")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceDiagnoseHandler := connect.NewServerStreamHandler(
+	serverServiceDiagnoseHandler := connect.NewServerStreamHandlerSimple(
 		ServerServiceDiagnoseProcedure,
 		svc.Diagnose,
 		connect.WithSchema(serverServiceMethods.ByName("Diagnose")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceFindRouteHandler := connect.NewUnaryHandler(
+	serverServiceFindRouteHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceFindRouteProcedure,
 		svc.FindRoute,
 		connect.WithSchema(serverServiceMethods.ByName("FindRoute")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceGetNicCountersHandler := connect.NewUnaryHandler(
+	serverServiceGetNicCountersHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceGetNicCountersProcedure,
 		svc.GetNicCounters,
 		connect.WithSchema(serverServiceMethods.ByName("GetNicCounters")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceGetHostResourcesHandler := connect.NewUnaryHandler(
+	serverServiceGetHostResourcesHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceGetHostResourcesProcedure,
 		svc.GetHostResources,
 		connect.WithSchema(serverServiceMethods.ByName("GetHostResources")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceAddDiskHandler := connect.NewUnaryHandler(
+	serverServiceAddDiskHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceAddDiskProcedure,
 		svc.AddDisk,
 		connect.WithSchema(serverServiceMethods.ByName("AddDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceSetDiskHandler := connect.NewUnaryHandler(
+	serverServiceSetDiskHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceSetDiskProcedure,
 		svc.SetDisk,
 		connect.WithSchema(serverServiceMethods.ByName("SetDisk")),
@@ -552,70 +612,70 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 // UnimplementedServerServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedServerServiceHandler struct{}
 
-func (UnimplementedServerServiceHandler) ListServers(context.Context, *connect.Request[v1.ListServersRequest]) (*connect.Response[v1.ListServersResponse], error) {
+func (UnimplementedServerServiceHandler) ListServers(context.Context, *v1.ListServersRequest) (*v1.ListServersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.ListServers is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) GetServer(context.Context, *connect.Request[v1.GetServerRequest]) (*connect.Response[v1.GetServerResponse], error) {
+func (UnimplementedServerServiceHandler) GetServer(context.Context, *v1.GetServerRequest) (*v1.GetServerResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.GetServer is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) RemoveServer(context.Context, *connect.Request[v1.RemoveServerRequest]) (*connect.Response[v1.RemoveServerResponse], error) {
+func (UnimplementedServerServiceHandler) RemoveServer(context.Context, *v1.RemoveServerRequest) (*v1.RemoveServerResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.RemoveServer is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) ConfirmServerOff(context.Context, *connect.Request[v1.ConfirmServerOffRequest]) (*connect.Response[v1.ConfirmServerOffResponse], error) {
+func (UnimplementedServerServiceHandler) ConfirmServerOff(context.Context, *v1.ConfirmServerOffRequest) (*v1.ConfirmServerOffResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.ConfirmServerOff is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) DrainServer(context.Context, *connect.Request[v1.DrainServerRequest]) (*connect.Response[v1.DrainServerResponse], error) {
+func (UnimplementedServerServiceHandler) DrainServer(context.Context, *v1.DrainServerRequest) (*v1.DrainServerResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.DrainServer is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) ActivateServer(context.Context, *connect.Request[v1.ActivateServerRequest]) (*connect.Response[v1.ActivateServerResponse], error) {
+func (UnimplementedServerServiceHandler) ActivateServer(context.Context, *v1.ActivateServerRequest) (*v1.ActivateServerResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.ActivateServer is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) SetServer(context.Context, *connect.Request[v1.SetServerRequest]) (*connect.Response[v1.SetServerResponse], error) {
+func (UnimplementedServerServiceHandler) SetServer(context.Context, *v1.SetServerRequest) (*v1.SetServerResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.SetServer is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) SetServerRoles(context.Context, *connect.Request[v1.SetServerRolesRequest]) (*connect.Response[v1.SetServerRolesResponse], error) {
+func (UnimplementedServerServiceHandler) SetServerRoles(context.Context, *v1.SetServerRolesRequest) (*v1.SetServerRolesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.SetServerRoles is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) DiscoverServers(context.Context, *connect.Request[v1.DiscoverServersRequest]) (*connect.Response[v1.DiscoverServersResponse], error) {
+func (UnimplementedServerServiceHandler) DiscoverServers(context.Context, *v1.DiscoverServersRequest) (*v1.DiscoverServersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.DiscoverServers is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) Introduce(context.Context, *connect.Request[v1.IntroduceRequest]) (*connect.Response[v1.IntroduceResponse], error) {
+func (UnimplementedServerServiceHandler) Introduce(context.Context, *v1.IntroduceRequest) (*v1.IntroduceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.Introduce is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) ReadLog(context.Context, *connect.Request[v1.ReadLogRequest], *connect.ServerStream[v1.ReadLogResponse]) error {
+func (UnimplementedServerServiceHandler) ReadLog(context.Context, *v1.ReadLogRequest, *connect.ServerStream[v1.ReadLogResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.ReadLog is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) Diagnose(context.Context, *connect.Request[v1.DiagnoseRequest], *connect.ServerStream[v1.DiagnoseResponse]) error {
+func (UnimplementedServerServiceHandler) Diagnose(context.Context, *v1.DiagnoseRequest, *connect.ServerStream[v1.DiagnoseResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.Diagnose is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) FindRoute(context.Context, *connect.Request[v1.FindRouteRequest]) (*connect.Response[v1.FindRouteResponse], error) {
+func (UnimplementedServerServiceHandler) FindRoute(context.Context, *v1.FindRouteRequest) (*v1.FindRouteResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.FindRoute is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) GetNicCounters(context.Context, *connect.Request[v1.GetNicCountersRequest]) (*connect.Response[v1.GetNicCountersResponse], error) {
+func (UnimplementedServerServiceHandler) GetNicCounters(context.Context, *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.GetNicCounters is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) GetHostResources(context.Context, *connect.Request[v1.GetHostResourcesRequest]) (*connect.Response[v1.GetHostResourcesResponse], error) {
+func (UnimplementedServerServiceHandler) GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.GetHostResources is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) AddDisk(context.Context, *connect.Request[v1.AddDiskRequest]) (*connect.Response[v1.AddDiskResponse], error) {
+func (UnimplementedServerServiceHandler) AddDisk(context.Context, *v1.AddDiskRequest) (*v1.AddDiskResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.AddDisk is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) SetDisk(context.Context, *connect.Request[v1.SetDiskRequest]) (*connect.Response[v1.SetDiskResponse], error) {
+func (UnimplementedServerServiceHandler) SetDisk(context.Context, *v1.SetDiskRequest) (*v1.SetDiskResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.SetDisk is not implemented"))
 }

@@ -63,23 +63,23 @@ const (
 // ShareServiceClient is a client for the argon.v1.ShareService service.
 type ShareServiceClient interface {
 	// Creates a share. It returns once the share is recorded.
-	CreateShare(context.Context, *connect.Request[v1.CreateShareRequest]) (*connect.Response[v1.CreateShareResponse], error)
-	ListShares(context.Context, *connect.Request[v1.ListSharesRequest]) (*connect.Response[v1.ListSharesResponse], error)
-	GetShare(context.Context, *connect.Request[v1.GetShareRequest]) (*connect.Response[v1.GetShareResponse], error)
+	CreateShare(context.Context, *v1.CreateShareRequest) (*v1.CreateShareResponse, error)
+	ListShares(context.Context, *v1.ListSharesRequest) (*v1.ListSharesResponse, error)
+	GetShare(context.Context, *v1.GetShareRequest) (*v1.GetShareResponse, error)
 	// Changes a share without interrupting its clients. It returns once the change is recorded.
-	SetShare(context.Context, *connect.Request[v1.SetShareRequest]) (*connect.Response[v1.SetShareResponse], error)
+	SetShare(context.Context, *v1.SetShareRequest) (*v1.SetShareResponse, error)
 	// Removes a share with its data and snapshots. It fails with ERROR_REASON_IN_USE while a machine or
 	// an app lists the share in its spec.
-	RemoveShare(context.Context, *connect.Request[v1.RemoveShareRequest]) (*connect.Response[v1.RemoveShareResponse], error)
+	RemoveShare(context.Context, *v1.RemoveShareRequest) (*v1.RemoveShareResponse, error)
 	// Takes a snapshot of a share. It returns once the snapshot exists.
-	CreateShareSnapshot(context.Context, *connect.Request[v1.CreateShareSnapshotRequest]) (*connect.Response[v1.CreateShareSnapshotResponse], error)
+	CreateShareSnapshot(context.Context, *v1.CreateShareSnapshotRequest) (*v1.CreateShareSnapshotResponse, error)
 	// Removes a snapshot of a share.
-	RemoveShareSnapshot(context.Context, *connect.Request[v1.RemoveShareSnapshotRequest]) (*connect.Response[v1.RemoveShareSnapshotResponse], error)
+	RemoveShareSnapshot(context.Context, *v1.RemoveShareSnapshotRequest) (*v1.RemoveShareSnapshotResponse, error)
 	// Mounts a share in a server's own file system until UnmountShare is called. It returns once the
 	// mount is recorded. Repeating a request has no effect.
-	MountShare(context.Context, *connect.Request[v1.MountShareRequest]) (*connect.Response[v1.MountShareResponse], error)
+	MountShare(context.Context, *v1.MountShareRequest) (*v1.MountShareResponse, error)
 	// Removes a server's mount of a share, even if files are open. It returns once the mount is gone.
-	UnmountShare(context.Context, *connect.Request[v1.UnmountShareRequest]) (*connect.Response[v1.UnmountShareResponse], error)
+	UnmountShare(context.Context, *v1.UnmountShareRequest) (*v1.UnmountShareResponse, error)
 }
 
 // NewShareServiceClient constructs a client for the argon.v1.ShareService service. By default, it
@@ -164,70 +164,106 @@ type shareServiceClient struct {
 }
 
 // CreateShare calls argon.v1.ShareService.CreateShare.
-func (c *shareServiceClient) CreateShare(ctx context.Context, req *connect.Request[v1.CreateShareRequest]) (*connect.Response[v1.CreateShareResponse], error) {
-	return c.createShare.CallUnary(ctx, req)
+func (c *shareServiceClient) CreateShare(ctx context.Context, req *v1.CreateShareRequest) (*v1.CreateShareResponse, error) {
+	response, err := c.createShare.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListShares calls argon.v1.ShareService.ListShares.
-func (c *shareServiceClient) ListShares(ctx context.Context, req *connect.Request[v1.ListSharesRequest]) (*connect.Response[v1.ListSharesResponse], error) {
-	return c.listShares.CallUnary(ctx, req)
+func (c *shareServiceClient) ListShares(ctx context.Context, req *v1.ListSharesRequest) (*v1.ListSharesResponse, error) {
+	response, err := c.listShares.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetShare calls argon.v1.ShareService.GetShare.
-func (c *shareServiceClient) GetShare(ctx context.Context, req *connect.Request[v1.GetShareRequest]) (*connect.Response[v1.GetShareResponse], error) {
-	return c.getShare.CallUnary(ctx, req)
+func (c *shareServiceClient) GetShare(ctx context.Context, req *v1.GetShareRequest) (*v1.GetShareResponse, error) {
+	response, err := c.getShare.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetShare calls argon.v1.ShareService.SetShare.
-func (c *shareServiceClient) SetShare(ctx context.Context, req *connect.Request[v1.SetShareRequest]) (*connect.Response[v1.SetShareResponse], error) {
-	return c.setShare.CallUnary(ctx, req)
+func (c *shareServiceClient) SetShare(ctx context.Context, req *v1.SetShareRequest) (*v1.SetShareResponse, error) {
+	response, err := c.setShare.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveShare calls argon.v1.ShareService.RemoveShare.
-func (c *shareServiceClient) RemoveShare(ctx context.Context, req *connect.Request[v1.RemoveShareRequest]) (*connect.Response[v1.RemoveShareResponse], error) {
-	return c.removeShare.CallUnary(ctx, req)
+func (c *shareServiceClient) RemoveShare(ctx context.Context, req *v1.RemoveShareRequest) (*v1.RemoveShareResponse, error) {
+	response, err := c.removeShare.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateShareSnapshot calls argon.v1.ShareService.CreateShareSnapshot.
-func (c *shareServiceClient) CreateShareSnapshot(ctx context.Context, req *connect.Request[v1.CreateShareSnapshotRequest]) (*connect.Response[v1.CreateShareSnapshotResponse], error) {
-	return c.createShareSnapshot.CallUnary(ctx, req)
+func (c *shareServiceClient) CreateShareSnapshot(ctx context.Context, req *v1.CreateShareSnapshotRequest) (*v1.CreateShareSnapshotResponse, error) {
+	response, err := c.createShareSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveShareSnapshot calls argon.v1.ShareService.RemoveShareSnapshot.
-func (c *shareServiceClient) RemoveShareSnapshot(ctx context.Context, req *connect.Request[v1.RemoveShareSnapshotRequest]) (*connect.Response[v1.RemoveShareSnapshotResponse], error) {
-	return c.removeShareSnapshot.CallUnary(ctx, req)
+func (c *shareServiceClient) RemoveShareSnapshot(ctx context.Context, req *v1.RemoveShareSnapshotRequest) (*v1.RemoveShareSnapshotResponse, error) {
+	response, err := c.removeShareSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // MountShare calls argon.v1.ShareService.MountShare.
-func (c *shareServiceClient) MountShare(ctx context.Context, req *connect.Request[v1.MountShareRequest]) (*connect.Response[v1.MountShareResponse], error) {
-	return c.mountShare.CallUnary(ctx, req)
+func (c *shareServiceClient) MountShare(ctx context.Context, req *v1.MountShareRequest) (*v1.MountShareResponse, error) {
+	response, err := c.mountShare.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UnmountShare calls argon.v1.ShareService.UnmountShare.
-func (c *shareServiceClient) UnmountShare(ctx context.Context, req *connect.Request[v1.UnmountShareRequest]) (*connect.Response[v1.UnmountShareResponse], error) {
-	return c.unmountShare.CallUnary(ctx, req)
+func (c *shareServiceClient) UnmountShare(ctx context.Context, req *v1.UnmountShareRequest) (*v1.UnmountShareResponse, error) {
+	response, err := c.unmountShare.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ShareServiceHandler is an implementation of the argon.v1.ShareService service.
 type ShareServiceHandler interface {
 	// Creates a share. It returns once the share is recorded.
-	CreateShare(context.Context, *connect.Request[v1.CreateShareRequest]) (*connect.Response[v1.CreateShareResponse], error)
-	ListShares(context.Context, *connect.Request[v1.ListSharesRequest]) (*connect.Response[v1.ListSharesResponse], error)
-	GetShare(context.Context, *connect.Request[v1.GetShareRequest]) (*connect.Response[v1.GetShareResponse], error)
+	CreateShare(context.Context, *v1.CreateShareRequest) (*v1.CreateShareResponse, error)
+	ListShares(context.Context, *v1.ListSharesRequest) (*v1.ListSharesResponse, error)
+	GetShare(context.Context, *v1.GetShareRequest) (*v1.GetShareResponse, error)
 	// Changes a share without interrupting its clients. It returns once the change is recorded.
-	SetShare(context.Context, *connect.Request[v1.SetShareRequest]) (*connect.Response[v1.SetShareResponse], error)
+	SetShare(context.Context, *v1.SetShareRequest) (*v1.SetShareResponse, error)
 	// Removes a share with its data and snapshots. It fails with ERROR_REASON_IN_USE while a machine or
 	// an app lists the share in its spec.
-	RemoveShare(context.Context, *connect.Request[v1.RemoveShareRequest]) (*connect.Response[v1.RemoveShareResponse], error)
+	RemoveShare(context.Context, *v1.RemoveShareRequest) (*v1.RemoveShareResponse, error)
 	// Takes a snapshot of a share. It returns once the snapshot exists.
-	CreateShareSnapshot(context.Context, *connect.Request[v1.CreateShareSnapshotRequest]) (*connect.Response[v1.CreateShareSnapshotResponse], error)
+	CreateShareSnapshot(context.Context, *v1.CreateShareSnapshotRequest) (*v1.CreateShareSnapshotResponse, error)
 	// Removes a snapshot of a share.
-	RemoveShareSnapshot(context.Context, *connect.Request[v1.RemoveShareSnapshotRequest]) (*connect.Response[v1.RemoveShareSnapshotResponse], error)
+	RemoveShareSnapshot(context.Context, *v1.RemoveShareSnapshotRequest) (*v1.RemoveShareSnapshotResponse, error)
 	// Mounts a share in a server's own file system until UnmountShare is called. It returns once the
 	// mount is recorded. Repeating a request has no effect.
-	MountShare(context.Context, *connect.Request[v1.MountShareRequest]) (*connect.Response[v1.MountShareResponse], error)
+	MountShare(context.Context, *v1.MountShareRequest) (*v1.MountShareResponse, error)
 	// Removes a server's mount of a share, even if files are open. It returns once the mount is gone.
-	UnmountShare(context.Context, *connect.Request[v1.UnmountShareRequest]) (*connect.Response[v1.UnmountShareResponse], error)
+	UnmountShare(context.Context, *v1.UnmountShareRequest) (*v1.UnmountShareResponse, error)
 }
 
 // NewShareServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -237,55 +273,55 @@ type ShareServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewShareServiceHandler(svc ShareServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	shareServiceMethods := v1.File_argon_v1_share_service_proto.Services().ByName("ShareService").Methods()
-	shareServiceCreateShareHandler := connect.NewUnaryHandler(
+	shareServiceCreateShareHandler := connect.NewUnaryHandlerSimple(
 		ShareServiceCreateShareProcedure,
 		svc.CreateShare,
 		connect.WithSchema(shareServiceMethods.ByName("CreateShare")),
 		connect.WithHandlerOptions(opts...),
 	)
-	shareServiceListSharesHandler := connect.NewUnaryHandler(
+	shareServiceListSharesHandler := connect.NewUnaryHandlerSimple(
 		ShareServiceListSharesProcedure,
 		svc.ListShares,
 		connect.WithSchema(shareServiceMethods.ByName("ListShares")),
 		connect.WithHandlerOptions(opts...),
 	)
-	shareServiceGetShareHandler := connect.NewUnaryHandler(
+	shareServiceGetShareHandler := connect.NewUnaryHandlerSimple(
 		ShareServiceGetShareProcedure,
 		svc.GetShare,
 		connect.WithSchema(shareServiceMethods.ByName("GetShare")),
 		connect.WithHandlerOptions(opts...),
 	)
-	shareServiceSetShareHandler := connect.NewUnaryHandler(
+	shareServiceSetShareHandler := connect.NewUnaryHandlerSimple(
 		ShareServiceSetShareProcedure,
 		svc.SetShare,
 		connect.WithSchema(shareServiceMethods.ByName("SetShare")),
 		connect.WithHandlerOptions(opts...),
 	)
-	shareServiceRemoveShareHandler := connect.NewUnaryHandler(
+	shareServiceRemoveShareHandler := connect.NewUnaryHandlerSimple(
 		ShareServiceRemoveShareProcedure,
 		svc.RemoveShare,
 		connect.WithSchema(shareServiceMethods.ByName("RemoveShare")),
 		connect.WithHandlerOptions(opts...),
 	)
-	shareServiceCreateShareSnapshotHandler := connect.NewUnaryHandler(
+	shareServiceCreateShareSnapshotHandler := connect.NewUnaryHandlerSimple(
 		ShareServiceCreateShareSnapshotProcedure,
 		svc.CreateShareSnapshot,
 		connect.WithSchema(shareServiceMethods.ByName("CreateShareSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	shareServiceRemoveShareSnapshotHandler := connect.NewUnaryHandler(
+	shareServiceRemoveShareSnapshotHandler := connect.NewUnaryHandlerSimple(
 		ShareServiceRemoveShareSnapshotProcedure,
 		svc.RemoveShareSnapshot,
 		connect.WithSchema(shareServiceMethods.ByName("RemoveShareSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	shareServiceMountShareHandler := connect.NewUnaryHandler(
+	shareServiceMountShareHandler := connect.NewUnaryHandlerSimple(
 		ShareServiceMountShareProcedure,
 		svc.MountShare,
 		connect.WithSchema(shareServiceMethods.ByName("MountShare")),
 		connect.WithHandlerOptions(opts...),
 	)
-	shareServiceUnmountShareHandler := connect.NewUnaryHandler(
+	shareServiceUnmountShareHandler := connect.NewUnaryHandlerSimple(
 		ShareServiceUnmountShareProcedure,
 		svc.UnmountShare,
 		connect.WithSchema(shareServiceMethods.ByName("UnmountShare")),
@@ -320,38 +356,38 @@ func NewShareServiceHandler(svc ShareServiceHandler, opts ...connect.HandlerOpti
 // UnimplementedShareServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedShareServiceHandler struct{}
 
-func (UnimplementedShareServiceHandler) CreateShare(context.Context, *connect.Request[v1.CreateShareRequest]) (*connect.Response[v1.CreateShareResponse], error) {
+func (UnimplementedShareServiceHandler) CreateShare(context.Context, *v1.CreateShareRequest) (*v1.CreateShareResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.CreateShare is not implemented"))
 }
 
-func (UnimplementedShareServiceHandler) ListShares(context.Context, *connect.Request[v1.ListSharesRequest]) (*connect.Response[v1.ListSharesResponse], error) {
+func (UnimplementedShareServiceHandler) ListShares(context.Context, *v1.ListSharesRequest) (*v1.ListSharesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.ListShares is not implemented"))
 }
 
-func (UnimplementedShareServiceHandler) GetShare(context.Context, *connect.Request[v1.GetShareRequest]) (*connect.Response[v1.GetShareResponse], error) {
+func (UnimplementedShareServiceHandler) GetShare(context.Context, *v1.GetShareRequest) (*v1.GetShareResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.GetShare is not implemented"))
 }
 
-func (UnimplementedShareServiceHandler) SetShare(context.Context, *connect.Request[v1.SetShareRequest]) (*connect.Response[v1.SetShareResponse], error) {
+func (UnimplementedShareServiceHandler) SetShare(context.Context, *v1.SetShareRequest) (*v1.SetShareResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.SetShare is not implemented"))
 }
 
-func (UnimplementedShareServiceHandler) RemoveShare(context.Context, *connect.Request[v1.RemoveShareRequest]) (*connect.Response[v1.RemoveShareResponse], error) {
+func (UnimplementedShareServiceHandler) RemoveShare(context.Context, *v1.RemoveShareRequest) (*v1.RemoveShareResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.RemoveShare is not implemented"))
 }
 
-func (UnimplementedShareServiceHandler) CreateShareSnapshot(context.Context, *connect.Request[v1.CreateShareSnapshotRequest]) (*connect.Response[v1.CreateShareSnapshotResponse], error) {
+func (UnimplementedShareServiceHandler) CreateShareSnapshot(context.Context, *v1.CreateShareSnapshotRequest) (*v1.CreateShareSnapshotResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.CreateShareSnapshot is not implemented"))
 }
 
-func (UnimplementedShareServiceHandler) RemoveShareSnapshot(context.Context, *connect.Request[v1.RemoveShareSnapshotRequest]) (*connect.Response[v1.RemoveShareSnapshotResponse], error) {
+func (UnimplementedShareServiceHandler) RemoveShareSnapshot(context.Context, *v1.RemoveShareSnapshotRequest) (*v1.RemoveShareSnapshotResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.RemoveShareSnapshot is not implemented"))
 }
 
-func (UnimplementedShareServiceHandler) MountShare(context.Context, *connect.Request[v1.MountShareRequest]) (*connect.Response[v1.MountShareResponse], error) {
+func (UnimplementedShareServiceHandler) MountShare(context.Context, *v1.MountShareRequest) (*v1.MountShareResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.MountShare is not implemented"))
 }
 
-func (UnimplementedShareServiceHandler) UnmountShare(context.Context, *connect.Request[v1.UnmountShareRequest]) (*connect.Response[v1.UnmountShareResponse], error) {
+func (UnimplementedShareServiceHandler) UnmountShare(context.Context, *v1.UnmountShareRequest) (*v1.UnmountShareResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.UnmountShare is not implemented"))
 }

@@ -56,13 +56,13 @@ const (
 type SnapshotServiceClient interface {
 	// Takes a snapshot of one volume, or of all of a machine's volumes at the same instant. It returns
 	// once the snapshots are taken.
-	CreateSnapshot(context.Context, *connect.Request[v1.CreateSnapshotRequest]) (*connect.Response[v1.CreateSnapshotResponse], error)
-	ListSnapshots(context.Context, *connect.Request[v1.ListSnapshotsRequest]) (*connect.Response[v1.ListSnapshotsResponse], error)
-	GetSnapshot(context.Context, *connect.Request[v1.GetSnapshotRequest]) (*connect.Response[v1.GetSnapshotResponse], error)
-	RemoveSnapshot(context.Context, *connect.Request[v1.RemoveSnapshotRequest]) (*connect.Response[v1.RemoveSnapshotResponse], error)
+	CreateSnapshot(context.Context, *v1.CreateSnapshotRequest) (*v1.CreateSnapshotResponse, error)
+	ListSnapshots(context.Context, *v1.ListSnapshotsRequest) (*v1.ListSnapshotsResponse, error)
+	GetSnapshot(context.Context, *v1.GetSnapshotRequest) (*v1.GetSnapshotResponse, error)
+	RemoveSnapshot(context.Context, *v1.RemoveSnapshotRequest) (*v1.RemoveSnapshotResponse, error)
 	// Rolls a volume, or all of a machine's volumes, back to a snapshot. It returns once the request is
 	// recorded; see Volume.rollback_to.
-	RollBack(context.Context, *connect.Request[v1.RollBackRequest]) (*connect.Response[v1.RollBackResponse], error)
+	RollBack(context.Context, *v1.RollBackRequest) (*v1.RollBackResponse, error)
 }
 
 // NewSnapshotServiceClient constructs a client for the argon.v1.SnapshotService service. By
@@ -119,41 +119,61 @@ type snapshotServiceClient struct {
 }
 
 // CreateSnapshot calls argon.v1.SnapshotService.CreateSnapshot.
-func (c *snapshotServiceClient) CreateSnapshot(ctx context.Context, req *connect.Request[v1.CreateSnapshotRequest]) (*connect.Response[v1.CreateSnapshotResponse], error) {
-	return c.createSnapshot.CallUnary(ctx, req)
+func (c *snapshotServiceClient) CreateSnapshot(ctx context.Context, req *v1.CreateSnapshotRequest) (*v1.CreateSnapshotResponse, error) {
+	response, err := c.createSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListSnapshots calls argon.v1.SnapshotService.ListSnapshots.
-func (c *snapshotServiceClient) ListSnapshots(ctx context.Context, req *connect.Request[v1.ListSnapshotsRequest]) (*connect.Response[v1.ListSnapshotsResponse], error) {
-	return c.listSnapshots.CallUnary(ctx, req)
+func (c *snapshotServiceClient) ListSnapshots(ctx context.Context, req *v1.ListSnapshotsRequest) (*v1.ListSnapshotsResponse, error) {
+	response, err := c.listSnapshots.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetSnapshot calls argon.v1.SnapshotService.GetSnapshot.
-func (c *snapshotServiceClient) GetSnapshot(ctx context.Context, req *connect.Request[v1.GetSnapshotRequest]) (*connect.Response[v1.GetSnapshotResponse], error) {
-	return c.getSnapshot.CallUnary(ctx, req)
+func (c *snapshotServiceClient) GetSnapshot(ctx context.Context, req *v1.GetSnapshotRequest) (*v1.GetSnapshotResponse, error) {
+	response, err := c.getSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveSnapshot calls argon.v1.SnapshotService.RemoveSnapshot.
-func (c *snapshotServiceClient) RemoveSnapshot(ctx context.Context, req *connect.Request[v1.RemoveSnapshotRequest]) (*connect.Response[v1.RemoveSnapshotResponse], error) {
-	return c.removeSnapshot.CallUnary(ctx, req)
+func (c *snapshotServiceClient) RemoveSnapshot(ctx context.Context, req *v1.RemoveSnapshotRequest) (*v1.RemoveSnapshotResponse, error) {
+	response, err := c.removeSnapshot.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RollBack calls argon.v1.SnapshotService.RollBack.
-func (c *snapshotServiceClient) RollBack(ctx context.Context, req *connect.Request[v1.RollBackRequest]) (*connect.Response[v1.RollBackResponse], error) {
-	return c.rollBack.CallUnary(ctx, req)
+func (c *snapshotServiceClient) RollBack(ctx context.Context, req *v1.RollBackRequest) (*v1.RollBackResponse, error) {
+	response, err := c.rollBack.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SnapshotServiceHandler is an implementation of the argon.v1.SnapshotService service.
 type SnapshotServiceHandler interface {
 	// Takes a snapshot of one volume, or of all of a machine's volumes at the same instant. It returns
 	// once the snapshots are taken.
-	CreateSnapshot(context.Context, *connect.Request[v1.CreateSnapshotRequest]) (*connect.Response[v1.CreateSnapshotResponse], error)
-	ListSnapshots(context.Context, *connect.Request[v1.ListSnapshotsRequest]) (*connect.Response[v1.ListSnapshotsResponse], error)
-	GetSnapshot(context.Context, *connect.Request[v1.GetSnapshotRequest]) (*connect.Response[v1.GetSnapshotResponse], error)
-	RemoveSnapshot(context.Context, *connect.Request[v1.RemoveSnapshotRequest]) (*connect.Response[v1.RemoveSnapshotResponse], error)
+	CreateSnapshot(context.Context, *v1.CreateSnapshotRequest) (*v1.CreateSnapshotResponse, error)
+	ListSnapshots(context.Context, *v1.ListSnapshotsRequest) (*v1.ListSnapshotsResponse, error)
+	GetSnapshot(context.Context, *v1.GetSnapshotRequest) (*v1.GetSnapshotResponse, error)
+	RemoveSnapshot(context.Context, *v1.RemoveSnapshotRequest) (*v1.RemoveSnapshotResponse, error)
 	// Rolls a volume, or all of a machine's volumes, back to a snapshot. It returns once the request is
 	// recorded; see Volume.rollback_to.
-	RollBack(context.Context, *connect.Request[v1.RollBackRequest]) (*connect.Response[v1.RollBackResponse], error)
+	RollBack(context.Context, *v1.RollBackRequest) (*v1.RollBackResponse, error)
 }
 
 // NewSnapshotServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -163,31 +183,31 @@ type SnapshotServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewSnapshotServiceHandler(svc SnapshotServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	snapshotServiceMethods := v1.File_argon_v1_snapshot_service_proto.Services().ByName("SnapshotService").Methods()
-	snapshotServiceCreateSnapshotHandler := connect.NewUnaryHandler(
+	snapshotServiceCreateSnapshotHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceCreateSnapshotProcedure,
 		svc.CreateSnapshot,
 		connect.WithSchema(snapshotServiceMethods.ByName("CreateSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceListSnapshotsHandler := connect.NewUnaryHandler(
+	snapshotServiceListSnapshotsHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceListSnapshotsProcedure,
 		svc.ListSnapshots,
 		connect.WithSchema(snapshotServiceMethods.ByName("ListSnapshots")),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceGetSnapshotHandler := connect.NewUnaryHandler(
+	snapshotServiceGetSnapshotHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceGetSnapshotProcedure,
 		svc.GetSnapshot,
 		connect.WithSchema(snapshotServiceMethods.ByName("GetSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceRemoveSnapshotHandler := connect.NewUnaryHandler(
+	snapshotServiceRemoveSnapshotHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceRemoveSnapshotProcedure,
 		svc.RemoveSnapshot,
 		connect.WithSchema(snapshotServiceMethods.ByName("RemoveSnapshot")),
 		connect.WithHandlerOptions(opts...),
 	)
-	snapshotServiceRollBackHandler := connect.NewUnaryHandler(
+	snapshotServiceRollBackHandler := connect.NewUnaryHandlerSimple(
 		SnapshotServiceRollBackProcedure,
 		svc.RollBack,
 		connect.WithSchema(snapshotServiceMethods.ByName("RollBack")),
@@ -214,22 +234,22 @@ func NewSnapshotServiceHandler(svc SnapshotServiceHandler, opts ...connect.Handl
 // UnimplementedSnapshotServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedSnapshotServiceHandler struct{}
 
-func (UnimplementedSnapshotServiceHandler) CreateSnapshot(context.Context, *connect.Request[v1.CreateSnapshotRequest]) (*connect.Response[v1.CreateSnapshotResponse], error) {
+func (UnimplementedSnapshotServiceHandler) CreateSnapshot(context.Context, *v1.CreateSnapshotRequest) (*v1.CreateSnapshotResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SnapshotService.CreateSnapshot is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) ListSnapshots(context.Context, *connect.Request[v1.ListSnapshotsRequest]) (*connect.Response[v1.ListSnapshotsResponse], error) {
+func (UnimplementedSnapshotServiceHandler) ListSnapshots(context.Context, *v1.ListSnapshotsRequest) (*v1.ListSnapshotsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SnapshotService.ListSnapshots is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) GetSnapshot(context.Context, *connect.Request[v1.GetSnapshotRequest]) (*connect.Response[v1.GetSnapshotResponse], error) {
+func (UnimplementedSnapshotServiceHandler) GetSnapshot(context.Context, *v1.GetSnapshotRequest) (*v1.GetSnapshotResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SnapshotService.GetSnapshot is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) RemoveSnapshot(context.Context, *connect.Request[v1.RemoveSnapshotRequest]) (*connect.Response[v1.RemoveSnapshotResponse], error) {
+func (UnimplementedSnapshotServiceHandler) RemoveSnapshot(context.Context, *v1.RemoveSnapshotRequest) (*v1.RemoveSnapshotResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SnapshotService.RemoveSnapshot is not implemented"))
 }
 
-func (UnimplementedSnapshotServiceHandler) RollBack(context.Context, *connect.Request[v1.RollBackRequest]) (*connect.Response[v1.RollBackResponse], error) {
+func (UnimplementedSnapshotServiceHandler) RollBack(context.Context, *v1.RollBackRequest) (*v1.RollBackResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SnapshotService.RollBack is not implemented"))
 }

@@ -53,16 +53,16 @@ const (
 type StoreServiceClient interface {
 	// Deploys Ceph on the cluster's servers, or connects to an existing Ceph cluster. A deployment
 	// continues after the call has returned, and is complete once the store's health is set.
-	CreateStore(context.Context, *connect.Request[v1.CreateStoreRequest]) (*connect.Response[v1.CreateStoreResponse], error)
+	CreateStore(context.Context, *v1.CreateStoreRequest) (*v1.CreateStoreResponse, error)
 	// Lists the Ceph stores. The built-in stores have no record.
-	ListStores(context.Context, *connect.Request[v1.ListStoresRequest]) (*connect.Response[v1.ListStoresResponse], error)
+	ListStores(context.Context, *v1.ListStoresRequest) (*v1.ListStoresResponse, error)
 	// Returns one store.
-	GetStore(context.Context, *connect.Request[v1.GetStoreRequest]) (*connect.Response[v1.GetStoreResponse], error)
+	GetStore(context.Context, *v1.GetStoreRequest) (*v1.GetStoreResponse, error)
 	// Changes a store. New monitors and keys are tested before they are recorded.
-	SetStore(context.Context, *connect.Request[v1.SetStoreRequest]) (*connect.Response[v1.SetStoreResponse], error)
+	SetStore(context.Context, *v1.SetStoreRequest) (*v1.SetStoreResponse, error)
 	// Removes a store that has no volumes or shares. A deployed store is destroyed. An external Ceph
 	// cluster is left unchanged.
-	RemoveStore(context.Context, *connect.Request[v1.RemoveStoreRequest]) (*connect.Response[v1.RemoveStoreResponse], error)
+	RemoveStore(context.Context, *v1.RemoveStoreRequest) (*v1.RemoveStoreResponse, error)
 }
 
 // NewStoreServiceClient constructs a client for the argon.v1.StoreService service. By default, it
@@ -119,44 +119,64 @@ type storeServiceClient struct {
 }
 
 // CreateStore calls argon.v1.StoreService.CreateStore.
-func (c *storeServiceClient) CreateStore(ctx context.Context, req *connect.Request[v1.CreateStoreRequest]) (*connect.Response[v1.CreateStoreResponse], error) {
-	return c.createStore.CallUnary(ctx, req)
+func (c *storeServiceClient) CreateStore(ctx context.Context, req *v1.CreateStoreRequest) (*v1.CreateStoreResponse, error) {
+	response, err := c.createStore.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListStores calls argon.v1.StoreService.ListStores.
-func (c *storeServiceClient) ListStores(ctx context.Context, req *connect.Request[v1.ListStoresRequest]) (*connect.Response[v1.ListStoresResponse], error) {
-	return c.listStores.CallUnary(ctx, req)
+func (c *storeServiceClient) ListStores(ctx context.Context, req *v1.ListStoresRequest) (*v1.ListStoresResponse, error) {
+	response, err := c.listStores.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetStore calls argon.v1.StoreService.GetStore.
-func (c *storeServiceClient) GetStore(ctx context.Context, req *connect.Request[v1.GetStoreRequest]) (*connect.Response[v1.GetStoreResponse], error) {
-	return c.getStore.CallUnary(ctx, req)
+func (c *storeServiceClient) GetStore(ctx context.Context, req *v1.GetStoreRequest) (*v1.GetStoreResponse, error) {
+	response, err := c.getStore.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetStore calls argon.v1.StoreService.SetStore.
-func (c *storeServiceClient) SetStore(ctx context.Context, req *connect.Request[v1.SetStoreRequest]) (*connect.Response[v1.SetStoreResponse], error) {
-	return c.setStore.CallUnary(ctx, req)
+func (c *storeServiceClient) SetStore(ctx context.Context, req *v1.SetStoreRequest) (*v1.SetStoreResponse, error) {
+	response, err := c.setStore.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RemoveStore calls argon.v1.StoreService.RemoveStore.
-func (c *storeServiceClient) RemoveStore(ctx context.Context, req *connect.Request[v1.RemoveStoreRequest]) (*connect.Response[v1.RemoveStoreResponse], error) {
-	return c.removeStore.CallUnary(ctx, req)
+func (c *storeServiceClient) RemoveStore(ctx context.Context, req *v1.RemoveStoreRequest) (*v1.RemoveStoreResponse, error) {
+	response, err := c.removeStore.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StoreServiceHandler is an implementation of the argon.v1.StoreService service.
 type StoreServiceHandler interface {
 	// Deploys Ceph on the cluster's servers, or connects to an existing Ceph cluster. A deployment
 	// continues after the call has returned, and is complete once the store's health is set.
-	CreateStore(context.Context, *connect.Request[v1.CreateStoreRequest]) (*connect.Response[v1.CreateStoreResponse], error)
+	CreateStore(context.Context, *v1.CreateStoreRequest) (*v1.CreateStoreResponse, error)
 	// Lists the Ceph stores. The built-in stores have no record.
-	ListStores(context.Context, *connect.Request[v1.ListStoresRequest]) (*connect.Response[v1.ListStoresResponse], error)
+	ListStores(context.Context, *v1.ListStoresRequest) (*v1.ListStoresResponse, error)
 	// Returns one store.
-	GetStore(context.Context, *connect.Request[v1.GetStoreRequest]) (*connect.Response[v1.GetStoreResponse], error)
+	GetStore(context.Context, *v1.GetStoreRequest) (*v1.GetStoreResponse, error)
 	// Changes a store. New monitors and keys are tested before they are recorded.
-	SetStore(context.Context, *connect.Request[v1.SetStoreRequest]) (*connect.Response[v1.SetStoreResponse], error)
+	SetStore(context.Context, *v1.SetStoreRequest) (*v1.SetStoreResponse, error)
 	// Removes a store that has no volumes or shares. A deployed store is destroyed. An external Ceph
 	// cluster is left unchanged.
-	RemoveStore(context.Context, *connect.Request[v1.RemoveStoreRequest]) (*connect.Response[v1.RemoveStoreResponse], error)
+	RemoveStore(context.Context, *v1.RemoveStoreRequest) (*v1.RemoveStoreResponse, error)
 }
 
 // NewStoreServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -166,31 +186,31 @@ type StoreServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewStoreServiceHandler(svc StoreServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	storeServiceMethods := v1.File_argon_v1_store_service_proto.Services().ByName("StoreService").Methods()
-	storeServiceCreateStoreHandler := connect.NewUnaryHandler(
+	storeServiceCreateStoreHandler := connect.NewUnaryHandlerSimple(
 		StoreServiceCreateStoreProcedure,
 		svc.CreateStore,
 		connect.WithSchema(storeServiceMethods.ByName("CreateStore")),
 		connect.WithHandlerOptions(opts...),
 	)
-	storeServiceListStoresHandler := connect.NewUnaryHandler(
+	storeServiceListStoresHandler := connect.NewUnaryHandlerSimple(
 		StoreServiceListStoresProcedure,
 		svc.ListStores,
 		connect.WithSchema(storeServiceMethods.ByName("ListStores")),
 		connect.WithHandlerOptions(opts...),
 	)
-	storeServiceGetStoreHandler := connect.NewUnaryHandler(
+	storeServiceGetStoreHandler := connect.NewUnaryHandlerSimple(
 		StoreServiceGetStoreProcedure,
 		svc.GetStore,
 		connect.WithSchema(storeServiceMethods.ByName("GetStore")),
 		connect.WithHandlerOptions(opts...),
 	)
-	storeServiceSetStoreHandler := connect.NewUnaryHandler(
+	storeServiceSetStoreHandler := connect.NewUnaryHandlerSimple(
 		StoreServiceSetStoreProcedure,
 		svc.SetStore,
 		connect.WithSchema(storeServiceMethods.ByName("SetStore")),
 		connect.WithHandlerOptions(opts...),
 	)
-	storeServiceRemoveStoreHandler := connect.NewUnaryHandler(
+	storeServiceRemoveStoreHandler := connect.NewUnaryHandlerSimple(
 		StoreServiceRemoveStoreProcedure,
 		svc.RemoveStore,
 		connect.WithSchema(storeServiceMethods.ByName("RemoveStore")),
@@ -217,22 +237,22 @@ func NewStoreServiceHandler(svc StoreServiceHandler, opts ...connect.HandlerOpti
 // UnimplementedStoreServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedStoreServiceHandler struct{}
 
-func (UnimplementedStoreServiceHandler) CreateStore(context.Context, *connect.Request[v1.CreateStoreRequest]) (*connect.Response[v1.CreateStoreResponse], error) {
+func (UnimplementedStoreServiceHandler) CreateStore(context.Context, *v1.CreateStoreRequest) (*v1.CreateStoreResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.StoreService.CreateStore is not implemented"))
 }
 
-func (UnimplementedStoreServiceHandler) ListStores(context.Context, *connect.Request[v1.ListStoresRequest]) (*connect.Response[v1.ListStoresResponse], error) {
+func (UnimplementedStoreServiceHandler) ListStores(context.Context, *v1.ListStoresRequest) (*v1.ListStoresResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.StoreService.ListStores is not implemented"))
 }
 
-func (UnimplementedStoreServiceHandler) GetStore(context.Context, *connect.Request[v1.GetStoreRequest]) (*connect.Response[v1.GetStoreResponse], error) {
+func (UnimplementedStoreServiceHandler) GetStore(context.Context, *v1.GetStoreRequest) (*v1.GetStoreResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.StoreService.GetStore is not implemented"))
 }
 
-func (UnimplementedStoreServiceHandler) SetStore(context.Context, *connect.Request[v1.SetStoreRequest]) (*connect.Response[v1.SetStoreResponse], error) {
+func (UnimplementedStoreServiceHandler) SetStore(context.Context, *v1.SetStoreRequest) (*v1.SetStoreResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.StoreService.SetStore is not implemented"))
 }
 
-func (UnimplementedStoreServiceHandler) RemoveStore(context.Context, *connect.Request[v1.RemoveStoreRequest]) (*connect.Response[v1.RemoveStoreResponse], error) {
+func (UnimplementedStoreServiceHandler) RemoveStore(context.Context, *v1.RemoveStoreRequest) (*v1.RemoveStoreResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.StoreService.RemoveStore is not implemented"))
 }

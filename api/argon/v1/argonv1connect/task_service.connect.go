@@ -51,15 +51,15 @@ const (
 // TaskServiceClient is a client for the argon.v1.TaskService service.
 type TaskServiceClient interface {
 	// Lists the tasks that the caller may read, newest first.
-	ListTasks(context.Context, *connect.Request[v1.ListTasksRequest]) (*connect.Response[v1.ListTasksResponse], error)
-	GetTask(context.Context, *connect.Request[v1.GetTaskRequest]) (*connect.Response[v1.GetTaskResponse], error)
+	ListTasks(context.Context, *v1.ListTasksRequest) (*v1.ListTasksResponse, error)
+	GetTask(context.Context, *v1.GetTaskRequest) (*v1.GetTaskResponse, error)
 	// Cancels a task. The caller needs the role that starting the task requires.
-	CancelTask(context.Context, *connect.Request[v1.CancelTaskRequest]) (*connect.Response[v1.CancelTaskResponse], error)
+	CancelTask(context.Context, *v1.CancelTaskRequest) (*v1.CancelTaskResponse, error)
 	// Starts an image import that receives its data through WriteUpload.
-	CreateUpload(context.Context, *connect.Request[v1.CreateUploadRequest]) (*connect.Response[v1.CreateUploadResponse], error)
+	CreateUpload(context.Context, *v1.CreateUploadRequest) (*v1.CreateUploadResponse, error)
 	// Appends a chunk to an upload. A request without data, or with the wrong offset, only reports
 	// where to continue.
-	WriteUpload(context.Context, *connect.Request[v1.WriteUploadRequest]) (*connect.Response[v1.WriteUploadResponse], error)
+	WriteUpload(context.Context, *v1.WriteUploadRequest) (*v1.WriteUploadResponse, error)
 }
 
 // NewTaskServiceClient constructs a client for the argon.v1.TaskService service. By default, it
@@ -116,42 +116,62 @@ type taskServiceClient struct {
 }
 
 // ListTasks calls argon.v1.TaskService.ListTasks.
-func (c *taskServiceClient) ListTasks(ctx context.Context, req *connect.Request[v1.ListTasksRequest]) (*connect.Response[v1.ListTasksResponse], error) {
-	return c.listTasks.CallUnary(ctx, req)
+func (c *taskServiceClient) ListTasks(ctx context.Context, req *v1.ListTasksRequest) (*v1.ListTasksResponse, error) {
+	response, err := c.listTasks.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetTask calls argon.v1.TaskService.GetTask.
-func (c *taskServiceClient) GetTask(ctx context.Context, req *connect.Request[v1.GetTaskRequest]) (*connect.Response[v1.GetTaskResponse], error) {
-	return c.getTask.CallUnary(ctx, req)
+func (c *taskServiceClient) GetTask(ctx context.Context, req *v1.GetTaskRequest) (*v1.GetTaskResponse, error) {
+	response, err := c.getTask.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CancelTask calls argon.v1.TaskService.CancelTask.
-func (c *taskServiceClient) CancelTask(ctx context.Context, req *connect.Request[v1.CancelTaskRequest]) (*connect.Response[v1.CancelTaskResponse], error) {
-	return c.cancelTask.CallUnary(ctx, req)
+func (c *taskServiceClient) CancelTask(ctx context.Context, req *v1.CancelTaskRequest) (*v1.CancelTaskResponse, error) {
+	response, err := c.cancelTask.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CreateUpload calls argon.v1.TaskService.CreateUpload.
-func (c *taskServiceClient) CreateUpload(ctx context.Context, req *connect.Request[v1.CreateUploadRequest]) (*connect.Response[v1.CreateUploadResponse], error) {
-	return c.createUpload.CallUnary(ctx, req)
+func (c *taskServiceClient) CreateUpload(ctx context.Context, req *v1.CreateUploadRequest) (*v1.CreateUploadResponse, error) {
+	response, err := c.createUpload.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WriteUpload calls argon.v1.TaskService.WriteUpload.
-func (c *taskServiceClient) WriteUpload(ctx context.Context, req *connect.Request[v1.WriteUploadRequest]) (*connect.Response[v1.WriteUploadResponse], error) {
-	return c.writeUpload.CallUnary(ctx, req)
+func (c *taskServiceClient) WriteUpload(ctx context.Context, req *v1.WriteUploadRequest) (*v1.WriteUploadResponse, error) {
+	response, err := c.writeUpload.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // TaskServiceHandler is an implementation of the argon.v1.TaskService service.
 type TaskServiceHandler interface {
 	// Lists the tasks that the caller may read, newest first.
-	ListTasks(context.Context, *connect.Request[v1.ListTasksRequest]) (*connect.Response[v1.ListTasksResponse], error)
-	GetTask(context.Context, *connect.Request[v1.GetTaskRequest]) (*connect.Response[v1.GetTaskResponse], error)
+	ListTasks(context.Context, *v1.ListTasksRequest) (*v1.ListTasksResponse, error)
+	GetTask(context.Context, *v1.GetTaskRequest) (*v1.GetTaskResponse, error)
 	// Cancels a task. The caller needs the role that starting the task requires.
-	CancelTask(context.Context, *connect.Request[v1.CancelTaskRequest]) (*connect.Response[v1.CancelTaskResponse], error)
+	CancelTask(context.Context, *v1.CancelTaskRequest) (*v1.CancelTaskResponse, error)
 	// Starts an image import that receives its data through WriteUpload.
-	CreateUpload(context.Context, *connect.Request[v1.CreateUploadRequest]) (*connect.Response[v1.CreateUploadResponse], error)
+	CreateUpload(context.Context, *v1.CreateUploadRequest) (*v1.CreateUploadResponse, error)
 	// Appends a chunk to an upload. A request without data, or with the wrong offset, only reports
 	// where to continue.
-	WriteUpload(context.Context, *connect.Request[v1.WriteUploadRequest]) (*connect.Response[v1.WriteUploadResponse], error)
+	WriteUpload(context.Context, *v1.WriteUploadRequest) (*v1.WriteUploadResponse, error)
 }
 
 // NewTaskServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -161,31 +181,31 @@ type TaskServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewTaskServiceHandler(svc TaskServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	taskServiceMethods := v1.File_argon_v1_task_service_proto.Services().ByName("TaskService").Methods()
-	taskServiceListTasksHandler := connect.NewUnaryHandler(
+	taskServiceListTasksHandler := connect.NewUnaryHandlerSimple(
 		TaskServiceListTasksProcedure,
 		svc.ListTasks,
 		connect.WithSchema(taskServiceMethods.ByName("ListTasks")),
 		connect.WithHandlerOptions(opts...),
 	)
-	taskServiceGetTaskHandler := connect.NewUnaryHandler(
+	taskServiceGetTaskHandler := connect.NewUnaryHandlerSimple(
 		TaskServiceGetTaskProcedure,
 		svc.GetTask,
 		connect.WithSchema(taskServiceMethods.ByName("GetTask")),
 		connect.WithHandlerOptions(opts...),
 	)
-	taskServiceCancelTaskHandler := connect.NewUnaryHandler(
+	taskServiceCancelTaskHandler := connect.NewUnaryHandlerSimple(
 		TaskServiceCancelTaskProcedure,
 		svc.CancelTask,
 		connect.WithSchema(taskServiceMethods.ByName("CancelTask")),
 		connect.WithHandlerOptions(opts...),
 	)
-	taskServiceCreateUploadHandler := connect.NewUnaryHandler(
+	taskServiceCreateUploadHandler := connect.NewUnaryHandlerSimple(
 		TaskServiceCreateUploadProcedure,
 		svc.CreateUpload,
 		connect.WithSchema(taskServiceMethods.ByName("CreateUpload")),
 		connect.WithHandlerOptions(opts...),
 	)
-	taskServiceWriteUploadHandler := connect.NewUnaryHandler(
+	taskServiceWriteUploadHandler := connect.NewUnaryHandlerSimple(
 		TaskServiceWriteUploadProcedure,
 		svc.WriteUpload,
 		connect.WithSchema(taskServiceMethods.ByName("WriteUpload")),
@@ -212,22 +232,22 @@ func NewTaskServiceHandler(svc TaskServiceHandler, opts ...connect.HandlerOption
 // UnimplementedTaskServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedTaskServiceHandler struct{}
 
-func (UnimplementedTaskServiceHandler) ListTasks(context.Context, *connect.Request[v1.ListTasksRequest]) (*connect.Response[v1.ListTasksResponse], error) {
+func (UnimplementedTaskServiceHandler) ListTasks(context.Context, *v1.ListTasksRequest) (*v1.ListTasksResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.TaskService.ListTasks is not implemented"))
 }
 
-func (UnimplementedTaskServiceHandler) GetTask(context.Context, *connect.Request[v1.GetTaskRequest]) (*connect.Response[v1.GetTaskResponse], error) {
+func (UnimplementedTaskServiceHandler) GetTask(context.Context, *v1.GetTaskRequest) (*v1.GetTaskResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.TaskService.GetTask is not implemented"))
 }
 
-func (UnimplementedTaskServiceHandler) CancelTask(context.Context, *connect.Request[v1.CancelTaskRequest]) (*connect.Response[v1.CancelTaskResponse], error) {
+func (UnimplementedTaskServiceHandler) CancelTask(context.Context, *v1.CancelTaskRequest) (*v1.CancelTaskResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.TaskService.CancelTask is not implemented"))
 }
 
-func (UnimplementedTaskServiceHandler) CreateUpload(context.Context, *connect.Request[v1.CreateUploadRequest]) (*connect.Response[v1.CreateUploadResponse], error) {
+func (UnimplementedTaskServiceHandler) CreateUpload(context.Context, *v1.CreateUploadRequest) (*v1.CreateUploadResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.TaskService.CreateUpload is not implemented"))
 }
 
-func (UnimplementedTaskServiceHandler) WriteUpload(context.Context, *connect.Request[v1.WriteUploadRequest]) (*connect.Response[v1.WriteUploadResponse], error) {
+func (UnimplementedTaskServiceHandler) WriteUpload(context.Context, *v1.WriteUploadRequest) (*v1.WriteUploadResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.TaskService.WriteUpload is not implemented"))
 }

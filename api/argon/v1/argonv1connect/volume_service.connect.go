@@ -84,39 +84,39 @@ const (
 type VolumeServiceClient interface {
 	// Creates a volume. It returns once all replicas are created, or reports the replicas that are
 	// still missing.
-	CreateVolume(context.Context, *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.CreateVolumeResponse], error)
+	CreateVolume(context.Context, *v1.CreateVolumeRequest) (*v1.CreateVolumeResponse, error)
 	// Creates a volume with the contents of another volume, which may be in use. The clone is usable at
 	// once, and its data is copied in the background.
-	CloneVolume(context.Context, *connect.Request[v1.CloneVolumeRequest]) (*connect.Response[v1.CloneVolumeResponse], error)
-	ListVolumes(context.Context, *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error)
-	GetVolume(context.Context, *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.GetVolumeResponse], error)
+	CloneVolume(context.Context, *v1.CloneVolumeRequest) (*v1.CloneVolumeResponse, error)
+	ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error)
+	GetVolume(context.Context, *v1.GetVolumeRequest) (*v1.GetVolumeResponse, error)
 	// Streams the volume's current state and every later change. The stream ends with not_found when
 	// the volume is removed.
-	WatchVolume(context.Context, *connect.Request[v1.WatchVolumeRequest]) (*connect.ServerStreamForClient[v1.WatchVolumeResponse], error)
-	RemoveVolume(context.Context, *connect.Request[v1.RemoveVolumeRequest]) (*connect.Response[v1.RemoveVolumeResponse], error)
+	WatchVolume(context.Context, *v1.WatchVolumeRequest) (*connect.ServerStreamForClient[v1.WatchVolumeResponse], error)
+	RemoveVolume(context.Context, *v1.RemoveVolumeRequest) (*v1.RemoveVolumeResponse, error)
 	// Attaches the volume on the called server until the stream ends.
-	ConnectVolume(context.Context, *connect.Request[v1.ConnectVolumeRequest]) (*connect.ServerStreamForClient[v1.ConnectVolumeResponse], error)
+	ConnectVolume(context.Context, *v1.ConnectVolumeRequest) (*connect.ServerStreamForClient[v1.ConnectVolumeResponse], error)
 	// Makes an out-of-sync replica the only in-sync replica. This loses writes.
-	PromoteReplica(context.Context, *connect.Request[v1.PromoteReplicaRequest]) (*connect.Response[v1.PromoteReplicaResponse], error)
+	PromoteReplica(context.Context, *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error)
 	// Grows a volume, and returns once the workload that uses the volume sees the new size. The call
 	// can fail after the volume itself has grown. This happens if the container's file system or the
 	// machine's disk cannot be grown to match.
-	ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error)
+	ResizeVolume(context.Context, *v1.ResizeVolumeRequest) (*v1.ResizeVolumeResponse, error)
 	// Changes a volume's replica count or placement. Replicas are added, moved and removed in the
 	// background, also while the volume is in use.
-	SetVolume(context.Context, *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error)
+	SetVolume(context.Context, *v1.SetVolumeRequest) (*v1.SetVolumeResponse, error)
 	// Starts copying the data that the replicas need from the volume's base, in the background.
-	FlattenVolume(context.Context, *connect.Request[v1.FlattenVolumeRequest]) (*connect.Response[v1.FlattenVolumeResponse], error)
+	FlattenVolume(context.Context, *v1.FlattenVolumeRequest) (*v1.FlattenVolumeResponse, error)
 	// Allows servers to mount the volume's file system for containers. The consent lasts
 	// until an import, a machine or an NBD client gets write access again.
-	TrustVolume(context.Context, *connect.Request[v1.TrustVolumeRequest]) (*connect.Response[v1.TrustVolumeResponse], error)
+	TrustVolume(context.Context, *v1.TrustVolumeRequest) (*v1.TrustVolumeResponse, error)
 	// Starts a background comparison of the replicas.
-	ScrubVolume(context.Context, *connect.Request[v1.ScrubVolumeRequest]) (*connect.Response[v1.ScrubVolumeResponse], error)
+	ScrubVolume(context.Context, *v1.ScrubVolumeRequest) (*v1.ScrubVolumeResponse, error)
 	// Exports a volume. The first message is the header, and the data follows.
-	ExportVolume(context.Context, *connect.Request[v1.ExportVolumeRequest]) (*connect.ServerStreamForClient[v1.ExportVolumeResponse], error)
+	ExportVolume(context.Context, *v1.ExportVolumeRequest) (*connect.ServerStreamForClient[v1.ExportVolumeResponse], error)
 	// Imports a volume. The first message is the header, and the data follows. The volume is not
 	// changed until all data has been received and verified.
-	ImportVolume(context.Context) *connect.BidiStreamForClient[v1.ImportVolumeRequest, v1.ImportVolumeResponse]
+	ImportVolume(context.Context) (*connect.BidiStreamForClientSimple[v1.ImportVolumeRequest, v1.ImportVolumeResponse], error)
 }
 
 // NewVolumeServiceClient constructs a client for the argon.v1.VolumeService service. By default, it
@@ -243,114 +243,158 @@ type volumeServiceClient struct {
 }
 
 // CreateVolume calls argon.v1.VolumeService.CreateVolume.
-func (c *volumeServiceClient) CreateVolume(ctx context.Context, req *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.CreateVolumeResponse], error) {
-	return c.createVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) CreateVolume(ctx context.Context, req *v1.CreateVolumeRequest) (*v1.CreateVolumeResponse, error) {
+	response, err := c.createVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CloneVolume calls argon.v1.VolumeService.CloneVolume.
-func (c *volumeServiceClient) CloneVolume(ctx context.Context, req *connect.Request[v1.CloneVolumeRequest]) (*connect.Response[v1.CloneVolumeResponse], error) {
-	return c.cloneVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) CloneVolume(ctx context.Context, req *v1.CloneVolumeRequest) (*v1.CloneVolumeResponse, error) {
+	response, err := c.cloneVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListVolumes calls argon.v1.VolumeService.ListVolumes.
-func (c *volumeServiceClient) ListVolumes(ctx context.Context, req *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error) {
-	return c.listVolumes.CallUnary(ctx, req)
+func (c *volumeServiceClient) ListVolumes(ctx context.Context, req *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error) {
+	response, err := c.listVolumes.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetVolume calls argon.v1.VolumeService.GetVolume.
-func (c *volumeServiceClient) GetVolume(ctx context.Context, req *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.GetVolumeResponse], error) {
-	return c.getVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) GetVolume(ctx context.Context, req *v1.GetVolumeRequest) (*v1.GetVolumeResponse, error) {
+	response, err := c.getVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // WatchVolume calls argon.v1.VolumeService.WatchVolume.
-func (c *volumeServiceClient) WatchVolume(ctx context.Context, req *connect.Request[v1.WatchVolumeRequest]) (*connect.ServerStreamForClient[v1.WatchVolumeResponse], error) {
-	return c.watchVolume.CallServerStream(ctx, req)
+func (c *volumeServiceClient) WatchVolume(ctx context.Context, req *v1.WatchVolumeRequest) (*connect.ServerStreamForClient[v1.WatchVolumeResponse], error) {
+	return c.watchVolume.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // RemoveVolume calls argon.v1.VolumeService.RemoveVolume.
-func (c *volumeServiceClient) RemoveVolume(ctx context.Context, req *connect.Request[v1.RemoveVolumeRequest]) (*connect.Response[v1.RemoveVolumeResponse], error) {
-	return c.removeVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) RemoveVolume(ctx context.Context, req *v1.RemoveVolumeRequest) (*v1.RemoveVolumeResponse, error) {
+	response, err := c.removeVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ConnectVolume calls argon.v1.VolumeService.ConnectVolume.
-func (c *volumeServiceClient) ConnectVolume(ctx context.Context, req *connect.Request[v1.ConnectVolumeRequest]) (*connect.ServerStreamForClient[v1.ConnectVolumeResponse], error) {
-	return c.connectVolume.CallServerStream(ctx, req)
+func (c *volumeServiceClient) ConnectVolume(ctx context.Context, req *v1.ConnectVolumeRequest) (*connect.ServerStreamForClient[v1.ConnectVolumeResponse], error) {
+	return c.connectVolume.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // PromoteReplica calls argon.v1.VolumeService.PromoteReplica.
-func (c *volumeServiceClient) PromoteReplica(ctx context.Context, req *connect.Request[v1.PromoteReplicaRequest]) (*connect.Response[v1.PromoteReplicaResponse], error) {
-	return c.promoteReplica.CallUnary(ctx, req)
+func (c *volumeServiceClient) PromoteReplica(ctx context.Context, req *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error) {
+	response, err := c.promoteReplica.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ResizeVolume calls argon.v1.VolumeService.ResizeVolume.
-func (c *volumeServiceClient) ResizeVolume(ctx context.Context, req *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error) {
-	return c.resizeVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) ResizeVolume(ctx context.Context, req *v1.ResizeVolumeRequest) (*v1.ResizeVolumeResponse, error) {
+	response, err := c.resizeVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // SetVolume calls argon.v1.VolumeService.SetVolume.
-func (c *volumeServiceClient) SetVolume(ctx context.Context, req *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error) {
-	return c.setVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) SetVolume(ctx context.Context, req *v1.SetVolumeRequest) (*v1.SetVolumeResponse, error) {
+	response, err := c.setVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // FlattenVolume calls argon.v1.VolumeService.FlattenVolume.
-func (c *volumeServiceClient) FlattenVolume(ctx context.Context, req *connect.Request[v1.FlattenVolumeRequest]) (*connect.Response[v1.FlattenVolumeResponse], error) {
-	return c.flattenVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) FlattenVolume(ctx context.Context, req *v1.FlattenVolumeRequest) (*v1.FlattenVolumeResponse, error) {
+	response, err := c.flattenVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // TrustVolume calls argon.v1.VolumeService.TrustVolume.
-func (c *volumeServiceClient) TrustVolume(ctx context.Context, req *connect.Request[v1.TrustVolumeRequest]) (*connect.Response[v1.TrustVolumeResponse], error) {
-	return c.trustVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) TrustVolume(ctx context.Context, req *v1.TrustVolumeRequest) (*v1.TrustVolumeResponse, error) {
+	response, err := c.trustVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ScrubVolume calls argon.v1.VolumeService.ScrubVolume.
-func (c *volumeServiceClient) ScrubVolume(ctx context.Context, req *connect.Request[v1.ScrubVolumeRequest]) (*connect.Response[v1.ScrubVolumeResponse], error) {
-	return c.scrubVolume.CallUnary(ctx, req)
+func (c *volumeServiceClient) ScrubVolume(ctx context.Context, req *v1.ScrubVolumeRequest) (*v1.ScrubVolumeResponse, error) {
+	response, err := c.scrubVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ExportVolume calls argon.v1.VolumeService.ExportVolume.
-func (c *volumeServiceClient) ExportVolume(ctx context.Context, req *connect.Request[v1.ExportVolumeRequest]) (*connect.ServerStreamForClient[v1.ExportVolumeResponse], error) {
-	return c.exportVolume.CallServerStream(ctx, req)
+func (c *volumeServiceClient) ExportVolume(ctx context.Context, req *v1.ExportVolumeRequest) (*connect.ServerStreamForClient[v1.ExportVolumeResponse], error) {
+	return c.exportVolume.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ImportVolume calls argon.v1.VolumeService.ImportVolume.
-func (c *volumeServiceClient) ImportVolume(ctx context.Context) *connect.BidiStreamForClient[v1.ImportVolumeRequest, v1.ImportVolumeResponse] {
-	return c.importVolume.CallBidiStream(ctx)
+func (c *volumeServiceClient) ImportVolume(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.ImportVolumeRequest, v1.ImportVolumeResponse], error) {
+	return c.importVolume.CallBidiStreamSimple(ctx)
 }
 
 // VolumeServiceHandler is an implementation of the argon.v1.VolumeService service.
 type VolumeServiceHandler interface {
 	// Creates a volume. It returns once all replicas are created, or reports the replicas that are
 	// still missing.
-	CreateVolume(context.Context, *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.CreateVolumeResponse], error)
+	CreateVolume(context.Context, *v1.CreateVolumeRequest) (*v1.CreateVolumeResponse, error)
 	// Creates a volume with the contents of another volume, which may be in use. The clone is usable at
 	// once, and its data is copied in the background.
-	CloneVolume(context.Context, *connect.Request[v1.CloneVolumeRequest]) (*connect.Response[v1.CloneVolumeResponse], error)
-	ListVolumes(context.Context, *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error)
-	GetVolume(context.Context, *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.GetVolumeResponse], error)
+	CloneVolume(context.Context, *v1.CloneVolumeRequest) (*v1.CloneVolumeResponse, error)
+	ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error)
+	GetVolume(context.Context, *v1.GetVolumeRequest) (*v1.GetVolumeResponse, error)
 	// Streams the volume's current state and every later change. The stream ends with not_found when
 	// the volume is removed.
-	WatchVolume(context.Context, *connect.Request[v1.WatchVolumeRequest], *connect.ServerStream[v1.WatchVolumeResponse]) error
-	RemoveVolume(context.Context, *connect.Request[v1.RemoveVolumeRequest]) (*connect.Response[v1.RemoveVolumeResponse], error)
+	WatchVolume(context.Context, *v1.WatchVolumeRequest, *connect.ServerStream[v1.WatchVolumeResponse]) error
+	RemoveVolume(context.Context, *v1.RemoveVolumeRequest) (*v1.RemoveVolumeResponse, error)
 	// Attaches the volume on the called server until the stream ends.
-	ConnectVolume(context.Context, *connect.Request[v1.ConnectVolumeRequest], *connect.ServerStream[v1.ConnectVolumeResponse]) error
+	ConnectVolume(context.Context, *v1.ConnectVolumeRequest, *connect.ServerStream[v1.ConnectVolumeResponse]) error
 	// Makes an out-of-sync replica the only in-sync replica. This loses writes.
-	PromoteReplica(context.Context, *connect.Request[v1.PromoteReplicaRequest]) (*connect.Response[v1.PromoteReplicaResponse], error)
+	PromoteReplica(context.Context, *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error)
 	// Grows a volume, and returns once the workload that uses the volume sees the new size. The call
 	// can fail after the volume itself has grown. This happens if the container's file system or the
 	// machine's disk cannot be grown to match.
-	ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error)
+	ResizeVolume(context.Context, *v1.ResizeVolumeRequest) (*v1.ResizeVolumeResponse, error)
 	// Changes a volume's replica count or placement. Replicas are added, moved and removed in the
 	// background, also while the volume is in use.
-	SetVolume(context.Context, *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error)
+	SetVolume(context.Context, *v1.SetVolumeRequest) (*v1.SetVolumeResponse, error)
 	// Starts copying the data that the replicas need from the volume's base, in the background.
-	FlattenVolume(context.Context, *connect.Request[v1.FlattenVolumeRequest]) (*connect.Response[v1.FlattenVolumeResponse], error)
+	FlattenVolume(context.Context, *v1.FlattenVolumeRequest) (*v1.FlattenVolumeResponse, error)
 	// Allows servers to mount the volume's file system for containers. The consent lasts
 	// until an import, a machine or an NBD client gets write access again.
-	TrustVolume(context.Context, *connect.Request[v1.TrustVolumeRequest]) (*connect.Response[v1.TrustVolumeResponse], error)
+	TrustVolume(context.Context, *v1.TrustVolumeRequest) (*v1.TrustVolumeResponse, error)
 	// Starts a background comparison of the replicas.
-	ScrubVolume(context.Context, *connect.Request[v1.ScrubVolumeRequest]) (*connect.Response[v1.ScrubVolumeResponse], error)
+	ScrubVolume(context.Context, *v1.ScrubVolumeRequest) (*v1.ScrubVolumeResponse, error)
 	// Exports a volume. The first message is the header, and the data follows.
-	ExportVolume(context.Context, *connect.Request[v1.ExportVolumeRequest], *connect.ServerStream[v1.ExportVolumeResponse]) error
+	ExportVolume(context.Context, *v1.ExportVolumeRequest, *connect.ServerStream[v1.ExportVolumeResponse]) error
 	// Imports a volume. The first message is the header, and the data follows. The volume is not
 	// changed until all data has been received and verified.
 	ImportVolume(context.Context, *connect.BidiStream[v1.ImportVolumeRequest, v1.ImportVolumeResponse]) error
@@ -363,85 +407,85 @@ type VolumeServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	volumeServiceMethods := v1.File_argon_v1_volume_service_proto.Services().ByName("VolumeService").Methods()
-	volumeServiceCreateVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceCreateVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceCreateVolumeProcedure,
 		svc.CreateVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("CreateVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceCloneVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceCloneVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceCloneVolumeProcedure,
 		svc.CloneVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("CloneVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceListVolumesHandler := connect.NewUnaryHandler(
+	volumeServiceListVolumesHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceListVolumesProcedure,
 		svc.ListVolumes,
 		connect.WithSchema(volumeServiceMethods.ByName("ListVolumes")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceGetVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceGetVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceGetVolumeProcedure,
 		svc.GetVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("GetVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceWatchVolumeHandler := connect.NewServerStreamHandler(
+	volumeServiceWatchVolumeHandler := connect.NewServerStreamHandlerSimple(
 		VolumeServiceWatchVolumeProcedure,
 		svc.WatchVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("WatchVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceRemoveVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceRemoveVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceRemoveVolumeProcedure,
 		svc.RemoveVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("RemoveVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceConnectVolumeHandler := connect.NewServerStreamHandler(
+	volumeServiceConnectVolumeHandler := connect.NewServerStreamHandlerSimple(
 		VolumeServiceConnectVolumeProcedure,
 		svc.ConnectVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("ConnectVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServicePromoteReplicaHandler := connect.NewUnaryHandler(
+	volumeServicePromoteReplicaHandler := connect.NewUnaryHandlerSimple(
 		VolumeServicePromoteReplicaProcedure,
 		svc.PromoteReplica,
 		connect.WithSchema(volumeServiceMethods.ByName("PromoteReplica")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceResizeVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceResizeVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceResizeVolumeProcedure,
 		svc.ResizeVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("ResizeVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceSetVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceSetVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceSetVolumeProcedure,
 		svc.SetVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("SetVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceFlattenVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceFlattenVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceFlattenVolumeProcedure,
 		svc.FlattenVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("FlattenVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceTrustVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceTrustVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceTrustVolumeProcedure,
 		svc.TrustVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("TrustVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceScrubVolumeHandler := connect.NewUnaryHandler(
+	volumeServiceScrubVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceScrubVolumeProcedure,
 		svc.ScrubVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("ScrubVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
-	volumeServiceExportVolumeHandler := connect.NewServerStreamHandler(
+	volumeServiceExportVolumeHandler := connect.NewServerStreamHandlerSimple(
 		VolumeServiceExportVolumeProcedure,
 		svc.ExportVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("ExportVolume")),
@@ -494,59 +538,59 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 // UnimplementedVolumeServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedVolumeServiceHandler struct{}
 
-func (UnimplementedVolumeServiceHandler) CreateVolume(context.Context, *connect.Request[v1.CreateVolumeRequest]) (*connect.Response[v1.CreateVolumeResponse], error) {
+func (UnimplementedVolumeServiceHandler) CreateVolume(context.Context, *v1.CreateVolumeRequest) (*v1.CreateVolumeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.CreateVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) CloneVolume(context.Context, *connect.Request[v1.CloneVolumeRequest]) (*connect.Response[v1.CloneVolumeResponse], error) {
+func (UnimplementedVolumeServiceHandler) CloneVolume(context.Context, *v1.CloneVolumeRequest) (*v1.CloneVolumeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.CloneVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) ListVolumes(context.Context, *connect.Request[v1.ListVolumesRequest]) (*connect.Response[v1.ListVolumesResponse], error) {
+func (UnimplementedVolumeServiceHandler) ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.ListVolumes is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) GetVolume(context.Context, *connect.Request[v1.GetVolumeRequest]) (*connect.Response[v1.GetVolumeResponse], error) {
+func (UnimplementedVolumeServiceHandler) GetVolume(context.Context, *v1.GetVolumeRequest) (*v1.GetVolumeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.GetVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) WatchVolume(context.Context, *connect.Request[v1.WatchVolumeRequest], *connect.ServerStream[v1.WatchVolumeResponse]) error {
+func (UnimplementedVolumeServiceHandler) WatchVolume(context.Context, *v1.WatchVolumeRequest, *connect.ServerStream[v1.WatchVolumeResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.WatchVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) RemoveVolume(context.Context, *connect.Request[v1.RemoveVolumeRequest]) (*connect.Response[v1.RemoveVolumeResponse], error) {
+func (UnimplementedVolumeServiceHandler) RemoveVolume(context.Context, *v1.RemoveVolumeRequest) (*v1.RemoveVolumeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.RemoveVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) ConnectVolume(context.Context, *connect.Request[v1.ConnectVolumeRequest], *connect.ServerStream[v1.ConnectVolumeResponse]) error {
+func (UnimplementedVolumeServiceHandler) ConnectVolume(context.Context, *v1.ConnectVolumeRequest, *connect.ServerStream[v1.ConnectVolumeResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.ConnectVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) PromoteReplica(context.Context, *connect.Request[v1.PromoteReplicaRequest]) (*connect.Response[v1.PromoteReplicaResponse], error) {
+func (UnimplementedVolumeServiceHandler) PromoteReplica(context.Context, *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.PromoteReplica is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) ResizeVolume(context.Context, *connect.Request[v1.ResizeVolumeRequest]) (*connect.Response[v1.ResizeVolumeResponse], error) {
+func (UnimplementedVolumeServiceHandler) ResizeVolume(context.Context, *v1.ResizeVolumeRequest) (*v1.ResizeVolumeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.ResizeVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) SetVolume(context.Context, *connect.Request[v1.SetVolumeRequest]) (*connect.Response[v1.SetVolumeResponse], error) {
+func (UnimplementedVolumeServiceHandler) SetVolume(context.Context, *v1.SetVolumeRequest) (*v1.SetVolumeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.SetVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) FlattenVolume(context.Context, *connect.Request[v1.FlattenVolumeRequest]) (*connect.Response[v1.FlattenVolumeResponse], error) {
+func (UnimplementedVolumeServiceHandler) FlattenVolume(context.Context, *v1.FlattenVolumeRequest) (*v1.FlattenVolumeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.FlattenVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) TrustVolume(context.Context, *connect.Request[v1.TrustVolumeRequest]) (*connect.Response[v1.TrustVolumeResponse], error) {
+func (UnimplementedVolumeServiceHandler) TrustVolume(context.Context, *v1.TrustVolumeRequest) (*v1.TrustVolumeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.TrustVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) ScrubVolume(context.Context, *connect.Request[v1.ScrubVolumeRequest]) (*connect.Response[v1.ScrubVolumeResponse], error) {
+func (UnimplementedVolumeServiceHandler) ScrubVolume(context.Context, *v1.ScrubVolumeRequest) (*v1.ScrubVolumeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.ScrubVolume is not implemented"))
 }
 
-func (UnimplementedVolumeServiceHandler) ExportVolume(context.Context, *connect.Request[v1.ExportVolumeRequest], *connect.ServerStream[v1.ExportVolumeResponse]) error {
+func (UnimplementedVolumeServiceHandler) ExportVolume(context.Context, *v1.ExportVolumeRequest, *connect.ServerStream[v1.ExportVolumeResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.ExportVolume is not implemented"))
 }
 

@@ -44,7 +44,7 @@ const (
 type WatchServiceClient interface {
 	// Sends every object that the caller may read, in all projects, and then every change. An empty
 	// response is sent as a heartbeat after two seconds without a change.
-	WatchCluster(context.Context, *connect.Request[v1.WatchClusterRequest]) (*connect.ServerStreamForClient[v1.WatchClusterResponse], error)
+	WatchCluster(context.Context, *v1.WatchClusterRequest) (*connect.ServerStreamForClient[v1.WatchClusterResponse], error)
 }
 
 // NewWatchServiceClient constructs a client for the argon.v1.WatchService service. By default, it
@@ -73,15 +73,15 @@ type watchServiceClient struct {
 }
 
 // WatchCluster calls argon.v1.WatchService.WatchCluster.
-func (c *watchServiceClient) WatchCluster(ctx context.Context, req *connect.Request[v1.WatchClusterRequest]) (*connect.ServerStreamForClient[v1.WatchClusterResponse], error) {
-	return c.watchCluster.CallServerStream(ctx, req)
+func (c *watchServiceClient) WatchCluster(ctx context.Context, req *v1.WatchClusterRequest) (*connect.ServerStreamForClient[v1.WatchClusterResponse], error) {
+	return c.watchCluster.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // WatchServiceHandler is an implementation of the argon.v1.WatchService service.
 type WatchServiceHandler interface {
 	// Sends every object that the caller may read, in all projects, and then every change. An empty
 	// response is sent as a heartbeat after two seconds without a change.
-	WatchCluster(context.Context, *connect.Request[v1.WatchClusterRequest], *connect.ServerStream[v1.WatchClusterResponse]) error
+	WatchCluster(context.Context, *v1.WatchClusterRequest, *connect.ServerStream[v1.WatchClusterResponse]) error
 }
 
 // NewWatchServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -91,7 +91,7 @@ type WatchServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewWatchServiceHandler(svc WatchServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	watchServiceMethods := v1.File_argon_v1_watch_service_proto.Services().ByName("WatchService").Methods()
-	watchServiceWatchClusterHandler := connect.NewServerStreamHandler(
+	watchServiceWatchClusterHandler := connect.NewServerStreamHandlerSimple(
 		WatchServiceWatchClusterProcedure,
 		svc.WatchCluster,
 		connect.WithSchema(watchServiceMethods.ByName("WatchCluster")),
@@ -110,6 +110,6 @@ func NewWatchServiceHandler(svc WatchServiceHandler, opts ...connect.HandlerOpti
 // UnimplementedWatchServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedWatchServiceHandler struct{}
 
-func (UnimplementedWatchServiceHandler) WatchCluster(context.Context, *connect.Request[v1.WatchClusterRequest], *connect.ServerStream[v1.WatchClusterResponse]) error {
+func (UnimplementedWatchServiceHandler) WatchCluster(context.Context, *v1.WatchClusterRequest, *connect.ServerStream[v1.WatchClusterResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.WatchService.WatchCluster is not implemented"))
 }

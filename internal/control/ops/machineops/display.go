@@ -51,8 +51,11 @@ func OpenDisplay(ctx context.Context, p *ops.Parts, name string) (io.ReadWriteCl
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	there := machines.Display(ops.Pin(ctx, catalog.KindMachine, m.GetMeta()))
-	if err := there.Send(&argonv1.DisplayRequest{Name: name}); err != nil && !errors.Is(err, io.EOF) {
+	there, err := machines.Display(ops.Pin(ctx, catalog.KindMachine, m.GetMeta()))
+	if err == nil {
+		err = there.Send(&argonv1.DisplayRequest{Name: name})
+	}
+	if err != nil && !errors.Is(err, io.EOF) {
 		cancel()
 		return nil, err
 	}

@@ -80,35 +80,35 @@ const (
 // ConfinedServiceClient is a client for the argon.confined.v1.ConfinedService service.
 type ConfinedServiceClient interface {
 	// GetRevision returns the catalog's newest revision.
-	GetRevision(context.Context, *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error)
+	GetRevision(context.Context, *v1.GetRevisionRequest) (*v1.GetRevisionResponse, error)
 	// GetCluster returns the cluster record.
-	GetCluster(context.Context, *connect.Request[v1.GetClusterRequest]) (*connect.Response[v1.GetClusterResponse], error)
+	GetCluster(context.Context, *v1.GetClusterRequest) (*v1.GetClusterResponse, error)
 	// ListSources returns the records of the servers that serve FollowCatalog, and the caller's own
 	// record.
-	ListSources(context.Context, *connect.Request[v1.ListSourcesRequest]) (*connect.Response[v1.ListSourcesResponse], error)
+	ListSources(context.Context, *v1.ListSourcesRequest) (*v1.ListSourcesResponse, error)
 	// GetRecord returns one record. The private fields of a workload are removed
 	// unless the workload is assigned to the caller.
-	GetRecord(context.Context, *connect.Request[v1.GetRecordRequest]) (*connect.Response[v1.GetRecordResponse], error)
+	GetRecord(context.Context, *v1.GetRecordRequest) (*v1.GetRecordResponse, error)
 	// GetCloudInit returns the cloud-init data of a machine that is assigned to the caller.
-	GetCloudInit(context.Context, *connect.Request[v1.GetCloudInitRequest]) (*connect.Response[v1.GetCloudInitResponse], error)
+	GetCloudInit(context.Context, *v1.GetCloudInitRequest) (*v1.GetCloudInitResponse, error)
 	// ListEvents returns events that the caller reported, or that are about the caller.
-	ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error)
+	ListEvents(context.Context, *v1.ListEventsRequest) (*v1.ListEventsResponse, error)
 	// UpdateRecords replaces existing records atomically. The voter checks every
 	// changed field against the current record.
-	UpdateRecords(context.Context, *connect.Request[v1.UpdateRecordsRequest]) (*connect.Response[v1.UpdateRecordsResponse], error)
+	UpdateRecords(context.Context, *v1.UpdateRecordsRequest) (*v1.UpdateRecordsResponse, error)
 	// ReportUsage stores the caller's disk and workload usage.
-	ReportUsage(context.Context, *connect.Request[v1.ReportUsageRequest]) (*connect.Response[v1.ReportUsageResponse], error)
+	ReportUsage(context.Context, *v1.ReportUsageRequest) (*v1.ReportUsageResponse, error)
 	// ReportVolumeStatus stores the status of volumes that the caller has attached.
-	ReportVolumeStatus(context.Context, *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error)
+	ReportVolumeStatus(context.Context, *v1.ReportVolumeStatusRequest) (*v1.ReportVolumeStatusResponse, error)
 	// AppendEvents stores events. The voter sets the ID and the reporting server of each event.
-	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
+	AppendEvents(context.Context, *v1.AppendEventsRequest) (*v1.AppendEventsResponse, error)
 	// StartAppEtcd asks a voter to start the etcd cluster that stores app data, which is separate
 	// from the catalog. The request is made for an app that is assigned to the caller.
-	StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error)
+	StartAppEtcd(context.Context, *v1.StartAppEtcdRequest) (*v1.StartAppEtcdResponse, error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
-	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
+	GrantLease(context.Context, *v1.GrantLeaseRequest) (*v1.GrantLeaseResponse, error)
 	// RenewLease renews the etcd lease to which the caller's lease record is attached.
-	RenewLease(context.Context) *connect.BidiStreamForClient[v1.RenewLeaseRequest, v1.RenewLeaseResponse]
+	RenewLease(context.Context) (*connect.BidiStreamForClientSimple[v1.RenewLeaseRequest, v1.RenewLeaseResponse], error)
 }
 
 // NewConfinedServiceClient constructs a client for the argon.confined.v1.ConfinedService service.
@@ -221,100 +221,148 @@ type confinedServiceClient struct {
 }
 
 // GetRevision calls argon.confined.v1.ConfinedService.GetRevision.
-func (c *confinedServiceClient) GetRevision(ctx context.Context, req *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error) {
-	return c.getRevision.CallUnary(ctx, req)
+func (c *confinedServiceClient) GetRevision(ctx context.Context, req *v1.GetRevisionRequest) (*v1.GetRevisionResponse, error) {
+	response, err := c.getRevision.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetCluster calls argon.confined.v1.ConfinedService.GetCluster.
-func (c *confinedServiceClient) GetCluster(ctx context.Context, req *connect.Request[v1.GetClusterRequest]) (*connect.Response[v1.GetClusterResponse], error) {
-	return c.getCluster.CallUnary(ctx, req)
+func (c *confinedServiceClient) GetCluster(ctx context.Context, req *v1.GetClusterRequest) (*v1.GetClusterResponse, error) {
+	response, err := c.getCluster.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListSources calls argon.confined.v1.ConfinedService.ListSources.
-func (c *confinedServiceClient) ListSources(ctx context.Context, req *connect.Request[v1.ListSourcesRequest]) (*connect.Response[v1.ListSourcesResponse], error) {
-	return c.listSources.CallUnary(ctx, req)
+func (c *confinedServiceClient) ListSources(ctx context.Context, req *v1.ListSourcesRequest) (*v1.ListSourcesResponse, error) {
+	response, err := c.listSources.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetRecord calls argon.confined.v1.ConfinedService.GetRecord.
-func (c *confinedServiceClient) GetRecord(ctx context.Context, req *connect.Request[v1.GetRecordRequest]) (*connect.Response[v1.GetRecordResponse], error) {
-	return c.getRecord.CallUnary(ctx, req)
+func (c *confinedServiceClient) GetRecord(ctx context.Context, req *v1.GetRecordRequest) (*v1.GetRecordResponse, error) {
+	response, err := c.getRecord.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GetCloudInit calls argon.confined.v1.ConfinedService.GetCloudInit.
-func (c *confinedServiceClient) GetCloudInit(ctx context.Context, req *connect.Request[v1.GetCloudInitRequest]) (*connect.Response[v1.GetCloudInitResponse], error) {
-	return c.getCloudInit.CallUnary(ctx, req)
+func (c *confinedServiceClient) GetCloudInit(ctx context.Context, req *v1.GetCloudInitRequest) (*v1.GetCloudInitResponse, error) {
+	response, err := c.getCloudInit.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ListEvents calls argon.confined.v1.ConfinedService.ListEvents.
-func (c *confinedServiceClient) ListEvents(ctx context.Context, req *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error) {
-	return c.listEvents.CallUnary(ctx, req)
+func (c *confinedServiceClient) ListEvents(ctx context.Context, req *v1.ListEventsRequest) (*v1.ListEventsResponse, error) {
+	response, err := c.listEvents.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // UpdateRecords calls argon.confined.v1.ConfinedService.UpdateRecords.
-func (c *confinedServiceClient) UpdateRecords(ctx context.Context, req *connect.Request[v1.UpdateRecordsRequest]) (*connect.Response[v1.UpdateRecordsResponse], error) {
-	return c.updateRecords.CallUnary(ctx, req)
+func (c *confinedServiceClient) UpdateRecords(ctx context.Context, req *v1.UpdateRecordsRequest) (*v1.UpdateRecordsResponse, error) {
+	response, err := c.updateRecords.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReportUsage calls argon.confined.v1.ConfinedService.ReportUsage.
-func (c *confinedServiceClient) ReportUsage(ctx context.Context, req *connect.Request[v1.ReportUsageRequest]) (*connect.Response[v1.ReportUsageResponse], error) {
-	return c.reportUsage.CallUnary(ctx, req)
+func (c *confinedServiceClient) ReportUsage(ctx context.Context, req *v1.ReportUsageRequest) (*v1.ReportUsageResponse, error) {
+	response, err := c.reportUsage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // ReportVolumeStatus calls argon.confined.v1.ConfinedService.ReportVolumeStatus.
-func (c *confinedServiceClient) ReportVolumeStatus(ctx context.Context, req *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error) {
-	return c.reportVolumeStatus.CallUnary(ctx, req)
+func (c *confinedServiceClient) ReportVolumeStatus(ctx context.Context, req *v1.ReportVolumeStatusRequest) (*v1.ReportVolumeStatusResponse, error) {
+	response, err := c.reportVolumeStatus.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AppendEvents calls argon.confined.v1.ConfinedService.AppendEvents.
-func (c *confinedServiceClient) AppendEvents(ctx context.Context, req *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error) {
-	return c.appendEvents.CallUnary(ctx, req)
+func (c *confinedServiceClient) AppendEvents(ctx context.Context, req *v1.AppendEventsRequest) (*v1.AppendEventsResponse, error) {
+	response, err := c.appendEvents.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // StartAppEtcd calls argon.confined.v1.ConfinedService.StartAppEtcd.
-func (c *confinedServiceClient) StartAppEtcd(ctx context.Context, req *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error) {
-	return c.startAppEtcd.CallUnary(ctx, req)
+func (c *confinedServiceClient) StartAppEtcd(ctx context.Context, req *v1.StartAppEtcdRequest) (*v1.StartAppEtcdResponse, error) {
+	response, err := c.startAppEtcd.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // GrantLease calls argon.confined.v1.ConfinedService.GrantLease.
-func (c *confinedServiceClient) GrantLease(ctx context.Context, req *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error) {
-	return c.grantLease.CallUnary(ctx, req)
+func (c *confinedServiceClient) GrantLease(ctx context.Context, req *v1.GrantLeaseRequest) (*v1.GrantLeaseResponse, error) {
+	response, err := c.grantLease.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // RenewLease calls argon.confined.v1.ConfinedService.RenewLease.
-func (c *confinedServiceClient) RenewLease(ctx context.Context) *connect.BidiStreamForClient[v1.RenewLeaseRequest, v1.RenewLeaseResponse] {
-	return c.renewLease.CallBidiStream(ctx)
+func (c *confinedServiceClient) RenewLease(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.RenewLeaseRequest, v1.RenewLeaseResponse], error) {
+	return c.renewLease.CallBidiStreamSimple(ctx)
 }
 
 // ConfinedServiceHandler is an implementation of the argon.confined.v1.ConfinedService service.
 type ConfinedServiceHandler interface {
 	// GetRevision returns the catalog's newest revision.
-	GetRevision(context.Context, *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error)
+	GetRevision(context.Context, *v1.GetRevisionRequest) (*v1.GetRevisionResponse, error)
 	// GetCluster returns the cluster record.
-	GetCluster(context.Context, *connect.Request[v1.GetClusterRequest]) (*connect.Response[v1.GetClusterResponse], error)
+	GetCluster(context.Context, *v1.GetClusterRequest) (*v1.GetClusterResponse, error)
 	// ListSources returns the records of the servers that serve FollowCatalog, and the caller's own
 	// record.
-	ListSources(context.Context, *connect.Request[v1.ListSourcesRequest]) (*connect.Response[v1.ListSourcesResponse], error)
+	ListSources(context.Context, *v1.ListSourcesRequest) (*v1.ListSourcesResponse, error)
 	// GetRecord returns one record. The private fields of a workload are removed
 	// unless the workload is assigned to the caller.
-	GetRecord(context.Context, *connect.Request[v1.GetRecordRequest]) (*connect.Response[v1.GetRecordResponse], error)
+	GetRecord(context.Context, *v1.GetRecordRequest) (*v1.GetRecordResponse, error)
 	// GetCloudInit returns the cloud-init data of a machine that is assigned to the caller.
-	GetCloudInit(context.Context, *connect.Request[v1.GetCloudInitRequest]) (*connect.Response[v1.GetCloudInitResponse], error)
+	GetCloudInit(context.Context, *v1.GetCloudInitRequest) (*v1.GetCloudInitResponse, error)
 	// ListEvents returns events that the caller reported, or that are about the caller.
-	ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error)
+	ListEvents(context.Context, *v1.ListEventsRequest) (*v1.ListEventsResponse, error)
 	// UpdateRecords replaces existing records atomically. The voter checks every
 	// changed field against the current record.
-	UpdateRecords(context.Context, *connect.Request[v1.UpdateRecordsRequest]) (*connect.Response[v1.UpdateRecordsResponse], error)
+	UpdateRecords(context.Context, *v1.UpdateRecordsRequest) (*v1.UpdateRecordsResponse, error)
 	// ReportUsage stores the caller's disk and workload usage.
-	ReportUsage(context.Context, *connect.Request[v1.ReportUsageRequest]) (*connect.Response[v1.ReportUsageResponse], error)
+	ReportUsage(context.Context, *v1.ReportUsageRequest) (*v1.ReportUsageResponse, error)
 	// ReportVolumeStatus stores the status of volumes that the caller has attached.
-	ReportVolumeStatus(context.Context, *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error)
+	ReportVolumeStatus(context.Context, *v1.ReportVolumeStatusRequest) (*v1.ReportVolumeStatusResponse, error)
 	// AppendEvents stores events. The voter sets the ID and the reporting server of each event.
-	AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error)
+	AppendEvents(context.Context, *v1.AppendEventsRequest) (*v1.AppendEventsResponse, error)
 	// StartAppEtcd asks a voter to start the etcd cluster that stores app data, which is separate
 	// from the catalog. The request is made for an app that is assigned to the caller.
-	StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error)
+	StartAppEtcd(context.Context, *v1.StartAppEtcdRequest) (*v1.StartAppEtcdResponse, error)
 	// GrantLease creates an etcd lease and attaches the caller's lease record to it.
-	GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error)
+	GrantLease(context.Context, *v1.GrantLeaseRequest) (*v1.GrantLeaseResponse, error)
 	// RenewLease renews the etcd lease to which the caller's lease record is attached.
 	RenewLease(context.Context, *connect.BidiStream[v1.RenewLeaseRequest, v1.RenewLeaseResponse]) error
 }
@@ -326,73 +374,73 @@ type ConfinedServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewConfinedServiceHandler(svc ConfinedServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	confinedServiceMethods := v1.File_argon_confined_v1_confined_proto.Services().ByName("ConfinedService").Methods()
-	confinedServiceGetRevisionHandler := connect.NewUnaryHandler(
+	confinedServiceGetRevisionHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceGetRevisionProcedure,
 		svc.GetRevision,
 		connect.WithSchema(confinedServiceMethods.ByName("GetRevision")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceGetClusterHandler := connect.NewUnaryHandler(
+	confinedServiceGetClusterHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceGetClusterProcedure,
 		svc.GetCluster,
 		connect.WithSchema(confinedServiceMethods.ByName("GetCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceListSourcesHandler := connect.NewUnaryHandler(
+	confinedServiceListSourcesHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceListSourcesProcedure,
 		svc.ListSources,
 		connect.WithSchema(confinedServiceMethods.ByName("ListSources")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceGetRecordHandler := connect.NewUnaryHandler(
+	confinedServiceGetRecordHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceGetRecordProcedure,
 		svc.GetRecord,
 		connect.WithSchema(confinedServiceMethods.ByName("GetRecord")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceGetCloudInitHandler := connect.NewUnaryHandler(
+	confinedServiceGetCloudInitHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceGetCloudInitProcedure,
 		svc.GetCloudInit,
 		connect.WithSchema(confinedServiceMethods.ByName("GetCloudInit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceListEventsHandler := connect.NewUnaryHandler(
+	confinedServiceListEventsHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceListEventsProcedure,
 		svc.ListEvents,
 		connect.WithSchema(confinedServiceMethods.ByName("ListEvents")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceUpdateRecordsHandler := connect.NewUnaryHandler(
+	confinedServiceUpdateRecordsHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceUpdateRecordsProcedure,
 		svc.UpdateRecords,
 		connect.WithSchema(confinedServiceMethods.ByName("UpdateRecords")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceReportUsageHandler := connect.NewUnaryHandler(
+	confinedServiceReportUsageHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceReportUsageProcedure,
 		svc.ReportUsage,
 		connect.WithSchema(confinedServiceMethods.ByName("ReportUsage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceReportVolumeStatusHandler := connect.NewUnaryHandler(
+	confinedServiceReportVolumeStatusHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceReportVolumeStatusProcedure,
 		svc.ReportVolumeStatus,
 		connect.WithSchema(confinedServiceMethods.ByName("ReportVolumeStatus")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceAppendEventsHandler := connect.NewUnaryHandler(
+	confinedServiceAppendEventsHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceAppendEventsProcedure,
 		svc.AppendEvents,
 		connect.WithSchema(confinedServiceMethods.ByName("AppendEvents")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceStartAppEtcdHandler := connect.NewUnaryHandler(
+	confinedServiceStartAppEtcdHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceStartAppEtcdProcedure,
 		svc.StartAppEtcd,
 		connect.WithSchema(confinedServiceMethods.ByName("StartAppEtcd")),
 		connect.WithHandlerOptions(opts...),
 	)
-	confinedServiceGrantLeaseHandler := connect.NewUnaryHandler(
+	confinedServiceGrantLeaseHandler := connect.NewUnaryHandlerSimple(
 		ConfinedServiceGrantLeaseProcedure,
 		svc.GrantLease,
 		connect.WithSchema(confinedServiceMethods.ByName("GrantLease")),
@@ -441,51 +489,51 @@ func NewConfinedServiceHandler(svc ConfinedServiceHandler, opts ...connect.Handl
 // UnimplementedConfinedServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedConfinedServiceHandler struct{}
 
-func (UnimplementedConfinedServiceHandler) GetRevision(context.Context, *connect.Request[v1.GetRevisionRequest]) (*connect.Response[v1.GetRevisionResponse], error) {
+func (UnimplementedConfinedServiceHandler) GetRevision(context.Context, *v1.GetRevisionRequest) (*v1.GetRevisionResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.GetRevision is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) GetCluster(context.Context, *connect.Request[v1.GetClusterRequest]) (*connect.Response[v1.GetClusterResponse], error) {
+func (UnimplementedConfinedServiceHandler) GetCluster(context.Context, *v1.GetClusterRequest) (*v1.GetClusterResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.GetCluster is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) ListSources(context.Context, *connect.Request[v1.ListSourcesRequest]) (*connect.Response[v1.ListSourcesResponse], error) {
+func (UnimplementedConfinedServiceHandler) ListSources(context.Context, *v1.ListSourcesRequest) (*v1.ListSourcesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.ListSources is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) GetRecord(context.Context, *connect.Request[v1.GetRecordRequest]) (*connect.Response[v1.GetRecordResponse], error) {
+func (UnimplementedConfinedServiceHandler) GetRecord(context.Context, *v1.GetRecordRequest) (*v1.GetRecordResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.GetRecord is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) GetCloudInit(context.Context, *connect.Request[v1.GetCloudInitRequest]) (*connect.Response[v1.GetCloudInitResponse], error) {
+func (UnimplementedConfinedServiceHandler) GetCloudInit(context.Context, *v1.GetCloudInitRequest) (*v1.GetCloudInitResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.GetCloudInit is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error) {
+func (UnimplementedConfinedServiceHandler) ListEvents(context.Context, *v1.ListEventsRequest) (*v1.ListEventsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.ListEvents is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) UpdateRecords(context.Context, *connect.Request[v1.UpdateRecordsRequest]) (*connect.Response[v1.UpdateRecordsResponse], error) {
+func (UnimplementedConfinedServiceHandler) UpdateRecords(context.Context, *v1.UpdateRecordsRequest) (*v1.UpdateRecordsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.UpdateRecords is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) ReportUsage(context.Context, *connect.Request[v1.ReportUsageRequest]) (*connect.Response[v1.ReportUsageResponse], error) {
+func (UnimplementedConfinedServiceHandler) ReportUsage(context.Context, *v1.ReportUsageRequest) (*v1.ReportUsageResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.ReportUsage is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) ReportVolumeStatus(context.Context, *connect.Request[v1.ReportVolumeStatusRequest]) (*connect.Response[v1.ReportVolumeStatusResponse], error) {
+func (UnimplementedConfinedServiceHandler) ReportVolumeStatus(context.Context, *v1.ReportVolumeStatusRequest) (*v1.ReportVolumeStatusResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.ReportVolumeStatus is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) AppendEvents(context.Context, *connect.Request[v1.AppendEventsRequest]) (*connect.Response[v1.AppendEventsResponse], error) {
+func (UnimplementedConfinedServiceHandler) AppendEvents(context.Context, *v1.AppendEventsRequest) (*v1.AppendEventsResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.AppendEvents is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) StartAppEtcd(context.Context, *connect.Request[v1.StartAppEtcdRequest]) (*connect.Response[v1.StartAppEtcdResponse], error) {
+func (UnimplementedConfinedServiceHandler) StartAppEtcd(context.Context, *v1.StartAppEtcdRequest) (*v1.StartAppEtcdResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.StartAppEtcd is not implemented"))
 }
 
-func (UnimplementedConfinedServiceHandler) GrantLease(context.Context, *connect.Request[v1.GrantLeaseRequest]) (*connect.Response[v1.GrantLeaseResponse], error) {
+func (UnimplementedConfinedServiceHandler) GrantLease(context.Context, *v1.GrantLeaseRequest) (*v1.GrantLeaseResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.confined.v1.ConfinedService.GrantLease is not implemented"))
 }
 
