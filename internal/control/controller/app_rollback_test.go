@@ -226,3 +226,17 @@ func TestInstanceDoesNotTakeReservedVolume(t *testing.T) {
 		t.Errorf("the conflict is not reported; instances: %v", r.instances())
 	}
 }
+
+func TestRollbackOpensNoLoopbackPort(t *testing.T) {
+	for _, restricted := range []bool{false, true} {
+		g := webApp()
+		g.Spec, g.Restricted = specWith(t, "template {ports {cluster_port: 8080 guest_port: 80}}"), restricted
+		r := newAppCluster(t, g, "a")
+		r.bad = "bad"
+		r.update(specWith(t, "instances: 1"), r.bad)
+		r.settle()
+		if g = r.Apps.Get("g"); g.GetFailedUpdate().GetRolledBack() != restricted {
+			t.Errorf("restricted = %v: got %v", restricted, g)
+		}
+	}
+}

@@ -153,27 +153,6 @@ func checkReferences(next *catalog.State, w catalog.Write) error {
 	return nil
 }
 
-// checkLoopbackPorts keeps a project member from opening a loopback port through a cluster admin's
-// workload. It is separate from admit, because an automatic rollback may restore such a port.
-func checkLoopbackPorts(st *catalog.State, txn *catalog.Txn) error {
-	const feature = argonv1.HostAccess_HOST_ACCESS_LOW_PORTS
-	project := st.ProjectByKey(st.Project())
-	if record.HasHostAccess(project, feature) {
-		return nil
-	}
-	_, writes := txn.Preview(st)
-	for _, w := range writes {
-		had := tenancy.LoopbackPorts(w.Old)
-		for _, port := range tenancy.LoopbackPorts(w.New) {
-			if !slices.Contains(had, port) {
-				need := tenancy.Need{Feature: feature, What: "port " + port + " on localhost"}
-				return errNotGranted(Resource{w.Kind, w.New.(record.Named).GetMeta().GetName()}, need, project)
-			}
-		}
-	}
-	return nil
-}
-
 func errNotGranted(is Resource, need tenancy.Need, project *argonv1.Project) error {
 	name := project.GetMeta().GetName()
 	return Errorf(ReasonNotAllowed, "%s needs %s, which is not allowed in project %s", is, need.What, name).

@@ -64,10 +64,7 @@ func (p *Parts) prepare(ctx context.Context, st *catalog.State, plan func(*catal
 	if err := plan(st, txn); err != nil {
 		return nil, err
 	}
-	if err := admit(st, txn, admin); err != nil || admin {
-		return txn, err
-	}
-	return txn, checkLoopbackPorts(st, txn)
+	return txn, admit(st, txn, admin)
 }
 
 // DryRun is like Update, but commits nothing. It returns the state that the transaction would produce.

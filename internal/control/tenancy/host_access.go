@@ -40,12 +40,7 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	spec := SpecOf(r)
 	needs = spoofingNeeds(st, spec)
 	for _, p := range spec.GetPorts() {
-		if p.GetClusterPort() < firstUnprivilegedPort {
-			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_LOW_PORTS, "port " + record.FormatPort(p.GetClusterPort(), p.GetUdp())})
-		}
-		if a := record.PortAddress(p); a.IsLoopback() { // Local programs trust whatever answers there.
-			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_LOW_PORTS, fmt.Sprintf("port %s on %s", record.FormatPort(p.GetClusterPort(), p.GetUdp()), a)})
-		}
+		needs = append(needs, portNeeds(r.(record.Workload), p)...)
 	}
 	needs = append(needs, containerNeeds(spec.GetContainer())...)
 	m, _ := r.(*argonv1.Machine)
@@ -71,14 +66,19 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	return needs
 }
 
-// LoopbackPorts returns the ports of a machine or an app that are opened on loopback addresses.
-func LoopbackPorts(r catalog.Record) (ports []string) {
-	for _, p := range SpecOf(r).GetPorts() {
-		if record.OpensOnLoopback(r.(record.Workload), p) {
-			ports = append(ports, record.FormatPort(p.GetClusterPort(), p.GetUdp()))
-		}
+// portNeeds returns the ways in which a published port could pose as a service of the servers.
+func portNeeds(w record.Workload, p *argonv1.PublishedPort) (needs []Need) {
+	const feature = argonv1.HostAccess_HOST_ACCESS_LOW_PORTS
+	port := "port " + record.FormatPort(p.GetClusterPort(), p.GetUdp())
+	if p.GetClusterPort() < firstUnprivilegedPort {
+		needs = append(needs, Need{feature, port})
 	}
-	return ports
+	if a := record.PortAddress(p); a.IsLoopback() {
+		needs = append(needs, Need{feature, port + " on " + a.String()})
+	} else if record.OpensOnLoopback(w, p) {
+		needs = append(needs, Need{feature, port + " on localhost"})
+	}
+	return needs
 }
 
 // containerNeeds returns the options of a container that reach more of the kernel than the defaults.
