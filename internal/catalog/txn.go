@@ -24,26 +24,21 @@ import (
 // As configured by internal/cluster, etcd accepts 2048 operations per transaction, which is enough
 // for 1,000 records.
 type Txn struct {
-	store    *Store
-	changes  []change
-	err      error
-	onCreate func(Record)
+	store   *Store
+	changes []change
+	err     error
+	onWrite func(r Record, created bool)
 }
 
 // Txn starts a transaction.
 func (s *Store) Txn() *Txn { return &Txn{store: s} }
 
 // Create adds the creation of a record; see Table.Create.
-func (x *Txn) Create(r Record) *Txn {
-	if x.onCreate != nil {
-		x.onCreate(r)
-	}
-	return x.add(r, creating)
-}
+func (x *Txn) Create(r Record) *Txn { return x.add(r, creating) }
 
-// OnCreate makes Create pass each record to prepare first, which may modify the record.
-func (x *Txn) OnCreate(prepare func(Record)) *Txn {
-	x.onCreate = prepare
+// OnWrite makes Create and Put pass each record to prepare first, which may modify the record.
+func (x *Txn) OnWrite(prepare func(r Record, created bool)) *Txn {
+	x.onWrite = prepare
 	return x
 }
 
@@ -134,6 +129,9 @@ func (x *Txn) CommitRevision(ctx context.Context) (int64, error) {
 }
 
 func (x *Txn) add(r Record, v verb) *Txn {
+	if x.onWrite != nil && v != deleting {
+		x.onWrite(r, v == creating)
+	}
 	c, err := changeOf(r, v)
 	for _, other := range x.changes {
 		if err == nil && other.key == c.key {

@@ -287,3 +287,21 @@ func TestAppCannotOutgrowTheServers(t *testing.T) {
 	shop.fails("resource_exhausted", "SetApp", newApp, "web", `, "memoryBytes": 1099511627776`)
 	shop.ok("SetApp", newApp, "web", `, "memoryBytes": 536870912`)
 }
+
+func TestAppRecordsRequiredGrants(t *testing.T) {
+	w := newTenants(t)
+	editor, admin := w.member("editor", authz.Editor, "shop"), w.root.in("shop")
+	w.root.ok("SetProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_LOW_PORTS"]}}`)
+	const port = `, "ports": [{"clusterPort": 443, "guestPort": 443}]`
+	for i, step := range []struct{ got, want bool }{
+		{editor.ok("CreateApp", newApp, "a", port).has("LOW_PORTS"), true},
+		{admin.ok("SetApp", newApp, "a", port+`, "cpus": 1`).has("LOW_PORTS"), true},
+		{editor.ok("SetApp", newApp, "a", "").has("LOW_PORTS"), false},
+		{admin.ok("SetApp", newApp, "a", port).has("LOW_PORTS"), false},
+		{editor.ok("SetApp", newApp, "a", port+`, "cpus": 1`).has("LOW_PORTS"), false},
+	} {
+		if step.got != step.want {
+			t.Errorf("step %d: requires the grant = %v, want %v", i, step.got, step.want)
+		}
+	}
+}

@@ -231,9 +231,12 @@ type App struct {
 	FailedUpdate *FailedUpdate `protobuf:"bytes,40,opt,name=failed_update,json=failedUpdate,proto3" json:"failed_update,omitempty"`
 	// The update to this revision has not yet completed with healthy instances. If the app was stopped or
 	// had no instances, the update continues when instances start.
-	Unverified    bool `protobuf:"varint,41,opt,name=unverified,proto3" json:"unverified,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unverified bool `protobuf:"varint,41,opt,name=unverified,proto3" json:"unverified,omitempty"`
+	// The project's grants that were needed to admit the spec. While one of them is withdrawn, no instance
+	// is created, replaced or started. Host access that a cluster admin added is not listed.
+	RequiredGrants []HostAccess `protobuf:"varint,42,rep,packed,name=required_grants,json=requiredGrants,proto3,enum=argon.v1.HostAccess" json:"required_grants,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *App) Reset() {
@@ -383,6 +386,13 @@ func (x *App) GetUnverified() bool {
 		return x.Unverified
 	}
 	return false
+}
+
+func (x *App) GetRequiredGrants() []HostAccess {
+	if x != nil {
+		return x.RequiredGrants
+	}
+	return nil
 }
 
 // FailedUpdate describes an update in which a new instance did not become healthy.
@@ -1283,7 +1293,7 @@ var File_argon_v1_app_proto protoreflect.FileDescriptor
 
 const file_argon_v1_app_proto_rawDesc = "" +
 	"\n" +
-	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9d\x05\n" +
+	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdc\x05\n" +
 	"\x03App\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x120\n" +
@@ -1308,7 +1318,8 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\rfailed_update\x18( \x01(\v2\x16.argon.v1.FailedUpdateR\ffailedUpdate\x12\x1e\n" +
 	"\n" +
 	"unverified\x18) \x01(\bR\n" +
-	"unverified\"\xbd\x01\n" +
+	"unverified\x12=\n" +
+	"\x0frequired_grants\x18* \x03(\x0e2\x14.argon.v1.HostAccessR\x0erequiredGrants\"\xbd\x01\n" +
 	"\fFailedUpdate\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\rR\brevision\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1f\n" +
@@ -1443,9 +1454,10 @@ var file_argon_v1_app_proto_goTypes = []any{
 	(*Meta)(nil),                  // 14: argon.v1.Meta
 	(DesiredState)(0),             // 15: argon.v1.DesiredState
 	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
-	(*MachineSpec)(nil),           // 17: argon.v1.MachineSpec
-	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
-	(*Storage)(nil),               // 19: argon.v1.Storage
+	(HostAccess)(0),               // 17: argon.v1.HostAccess
+	(*MachineSpec)(nil),           // 18: argon.v1.MachineSpec
+	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
+	(*Storage)(nil),               // 20: argon.v1.Storage
 }
 var file_argon_v1_app_proto_depIdxs = []int32{
 	14, // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
@@ -1456,27 +1468,28 @@ var file_argon_v1_app_proto_depIdxs = []int32{
 	16, // 5: argon.v1.App.run_ended:type_name -> google.protobuf.Timestamp
 	5,  // 6: argon.v1.App.subvolume:type_name -> argon.v1.Subvolume
 	4,  // 7: argon.v1.App.failed_update:type_name -> argon.v1.FailedUpdate
-	6,  // 8: argon.v1.Subvolume.snapshots:type_name -> argon.v1.SubvolumeSnapshot
-	17, // 9: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
-	11, // 10: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
-	13, // 11: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
-	10, // 12: argon.v1.AppSpec.job:type_name -> argon.v1.Job
-	18, // 13: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
-	2,  // 14: argon.v1.AppSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
-	0,  // 15: argon.v1.AppSpec.update_order:type_name -> argon.v1.UpdateOrder
-	9,  // 16: argon.v1.AppSpec.depends_on:type_name -> argon.v1.AppDependency
-	8,  // 17: argon.v1.AppSpec.backup_hooks:type_name -> argon.v1.BackupHooks
-	18, // 18: argon.v1.BackupHooks.timeout:type_name -> google.protobuf.Duration
-	1,  // 19: argon.v1.AppDependency.condition:type_name -> argon.v1.DependencyCondition
-	18, // 20: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
-	19, // 21: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
-	7,  // 22: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
-	16, // 23: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	17, // 8: argon.v1.App.required_grants:type_name -> argon.v1.HostAccess
+	6,  // 9: argon.v1.Subvolume.snapshots:type_name -> argon.v1.SubvolumeSnapshot
+	18, // 10: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
+	11, // 11: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
+	13, // 12: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
+	10, // 13: argon.v1.AppSpec.job:type_name -> argon.v1.Job
+	19, // 14: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
+	2,  // 15: argon.v1.AppSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
+	0,  // 16: argon.v1.AppSpec.update_order:type_name -> argon.v1.UpdateOrder
+	9,  // 17: argon.v1.AppSpec.depends_on:type_name -> argon.v1.AppDependency
+	8,  // 18: argon.v1.AppSpec.backup_hooks:type_name -> argon.v1.BackupHooks
+	19, // 19: argon.v1.BackupHooks.timeout:type_name -> google.protobuf.Duration
+	1,  // 20: argon.v1.AppDependency.condition:type_name -> argon.v1.DependencyCondition
+	19, // 21: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
+	20, // 22: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
+	7,  // 23: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
+	16, // 24: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_app_proto_init() }
@@ -1484,6 +1497,7 @@ func file_argon_v1_app_proto_init() {
 	if File_argon_v1_app_proto != nil {
 		return
 	}
+	file_argon_v1_access_proto_init()
 	file_argon_v1_machine_proto_init()
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_volume_proto_init()

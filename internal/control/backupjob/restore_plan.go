@@ -261,6 +261,7 @@ func (p *plan) machineWithMemory(st *catalog.State, m *argonv1.Machine) error {
 func (p *plan) app(st *catalog.State) (err error) {
 	saved := p.definition.GetApp()
 	g := &argonv1.App{Spec: proto.CloneOf(saved.GetSpec()), Desired: desiredStopped, Restricted: saved.GetRestricted()}
+	g.RequiredGrants = saved.GetRequiredGrants()
 	if g.Meta, err = p.meta(saved.GetMeta()); err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
@@ -74,6 +75,7 @@ func (p *Planner) removeOtherKind(g *argonv1.App, instances map[uint32]*argonv1.
 // service plans the next step for an app whose instances run continuously.
 func (p *Planner) service(g *argonv1.App, instances map[uint32]*argonv1.Machine) {
 	problem, current := "", []*argonv1.Machine(nil)
+	denied := tenancy.CheckRequiredGrants(p.st, g)
 	for _, place := range apps.Slots(p.st, g) {
 		m := instances[place.Number]
 		delete(instances, place.Number)
@@ -81,6 +83,9 @@ func (p *Planner) service(g *argonv1.App, instances map[uint32]*argonv1.Machine)
 		case m == nil:
 			problem = cmp.Or(problem, p.createInstance(g, place))
 		case m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED: // the instance is recreated once it is gone
+		case denied != nil && !record.ToRun(m) && g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING:
+			p.wait()
+			problem = cmp.Or(problem, fmt.Sprintf("start instance %d: %v", place.Number, denied))
 		case apps.LacksVolumes(m):
 			problem = cmp.Or(problem, p.reclaimVolumes(g, m))
 		default:
@@ -307,6 +312,10 @@ func (p *Planner) update(g *argonv1.App, instances []*argonv1.Machine, surgePend
 	stale := slices.DeleteFunc(slices.Clone(instances), func(m *argonv1.Machine) bool { return m.GetInstanceOf().GetRevision() == g.GetRevision() })
 	if len(stale) == 0 {
 		return ""
+	}
+	if err := tenancy.CheckRequiredGrants(p.st, g); err != nil { // Do not drain an instance that has to stay.
+		p.wait()
+		return "replace instances: " + err.Error()
 	}
 	spare := p.disruptionBudget(g, instances)
 	for _, m := range stale {

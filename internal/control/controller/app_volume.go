@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -76,6 +77,9 @@ func (p *Planner) localHome(g *argonv1.App, number uint32) string {
 // updateInstance sets the spec of instance m to the app's current spec. It returns the action that
 // provides the instance's volumes. That action must be committed in the same transaction as m.
 func (p *Planner) updateInstance(g *argonv1.App, m *argonv1.Machine) (Action, error) {
+	if err := tenancy.CheckRequiredGrants(p.st, g); err != nil {
+		return Action{}, err
+	}
 	a, err := p.provisionVolumes(g, m)
 	if err != nil {
 		return Action{}, err

@@ -29,6 +29,14 @@ func restrict(r catalog.Record) {
 	}
 }
 
+// recordGrants updates the required grants of an app whose spec changes.
+func recordGrants(st *catalog.State, r catalog.Record, admin bool) {
+	g, ok := r.(*argonv1.App)
+	if old := st.Apps.Get(g.GetMeta().GetId()); ok && !proto.Equal(old.GetSpec(), g.GetSpec()) {
+		g.RequiredGrants = tenancy.RequiredGrants(st, old, g, admin)
+	}
+}
+
 // admit returns an error if a transaction crosses a project boundary, uses host access that was not
 // granted, or exceeds the quota. Cluster admins need no grant.
 func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {

@@ -58,9 +58,12 @@ func QuorumError(ctx context.Context, err error) error {
 // prepare builds a transaction, and checks that the caller may commit it.
 func (p *Parts) prepare(ctx context.Context, st *catalog.State, plan func(*catalog.State, *catalog.Txn) error) (*catalog.Txn, error) {
 	admin, txn := IsClusterAdmin(ctx, st), p.Store.Txn()
-	if !admin {
-		txn.OnCreate(restrict)
-	}
+	txn.OnWrite(func(r catalog.Record, created bool) {
+		if created && !admin {
+			restrict(r)
+		}
+		recordGrants(st, r, admin)
+	})
 	if err := plan(st, txn); err != nil {
 		return nil, err
 	}

@@ -178,3 +178,28 @@ func MarkMessages(v *argonv1.Volume) {
 	maps.Copy(labels, v.GetMeta().GetLabels())
 	v.Meta.Labels = labels
 }
+
+// RequiredGrants returns App.required_grants for a change from old, which may be nil, to g. The host
+// access that a cluster admin adds requires no grant.
+func RequiredGrants(st *catalog.State, old, g *argonv1.App, admin bool) (grants []argonv1.HostAccess) {
+	had, inherited := NeedsOf(st, old), slices.Concat(old.GetRequiredGrants(), g.GetRequiredGrants())
+	for _, need := range NeedsOf(st, g) {
+		if slices.Contains(inherited, need.Feature) || !admin && !slices.Contains(had, need) {
+			grants = append(grants, need.Feature)
+		}
+	}
+	slices.Sort(grants)
+	return slices.Compact(grants)
+}
+
+// CheckRequiredGrants returns an error if an app's project has lost a grant that the app requires.
+func CheckRequiredGrants(st *catalog.State, g *argonv1.App) error {
+	project := g.GetMeta().GetProject()
+	for _, feature := range g.GetRequiredGrants() {
+		if !record.HasHostAccess(st.ProjectByKey(project), feature) {
+			return fmt.Errorf("host access %s is no longer allowed in project %s",
+				record.FormatEnum(feature), record.ProjectName(project))
+		}
+	}
+	return nil
+}

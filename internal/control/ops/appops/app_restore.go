@@ -8,6 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 )
 
 // PlanRestore validates an app or a share from a backup, and adds it to a transaction. old is the
@@ -24,6 +25,7 @@ func PlanRestore(st *catalog.State, txn *catalog.Txn, old, g *argonv1.App, now t
 		g = proto.CloneOf(old)
 		g.Meta, g.Desired = restored.GetMeta(), restored.GetDesired()
 		g.Restricted = old.GetRestricted() || restored.GetRestricted()
+		g.RequiredGrants = tenancy.RequiredGrants(st, old, restored, true)
 		if err := applySpec(st, g, restored.GetSpec(), timestamppb.New(now)); err != nil {
 			return err
 		}

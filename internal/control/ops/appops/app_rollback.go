@@ -10,6 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
@@ -28,6 +29,7 @@ func PlanAutomaticRollback(st *catalog.State, g *argonv1.App) (records []proto.M
 			return nil, fmt.Errorf("volume %s no longer exists", v.GetName())
 		}
 	}
+	g.RequiredGrants = tenancy.RequiredGrants(st, st.Apps.Get(g.GetMeta().GetId()), g, false)
 	txn := new(catalog.Txn).Put(g)
 	guardReferences(st, g, txn)
 	if err := ops.AdmitAutomatic(st, txn, g); err != nil {

@@ -1,0 +1,45 @@
+package controller
+
+import (
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func TestWithdrawnGrantStartsNothing(t *testing.T) {
+	grants := []argonv1.HostAccess{argonv1.HostAccess_HOST_ACCESS_CAPABILITIES}
+	for name, tt := range map[string]struct {
+		spec    string
+		stopped bool
+		change  func(*argonv1.App)
+		running int
+	}{
+		"scale up": {"instances: 1", false, func(g *argonv1.App) { g.Spec.Instances = 2 }, 1},
+		"restart":  {"instances: 2", false, func(g *argonv1.App) { g.Revision, g.Restart = 2, 2 }, 2},
+		"start":    {"instances: 1", true, func(g *argonv1.App) { g.Desired = webApp().GetDesired() }, 0},
+		"job run":  {"job {tasks: 1}", false, func(g *argonv1.App) { g.Run, g.RunEnded = 2, nil }, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := webApp()
+			g.Spec, g.RequiredGrants = specWith(t, tt.spec), grants
+			if tt.stopped {
+				g.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
+			}
+			r, project := newAppCluster(t, g, "a"), &argonv1.ProjectSpec{HostAccess: grants}
+			r.Projects.Put("default", &argonv1.Project{Meta: meta("default"), Spec: project})
+			r.settle()
+			project.HostAccess, r.maxHealthy = nil, 0
+			r.set(tt.change)
+			r.settle()
+			problem := r.Apps.Get("g").GetProblem()
+			if r.maxHealthy != tt.running || !strings.Contains(problem, "no longer allowed") {
+				t.Errorf("%d instances ran, want %d; problem: %q", r.maxHealthy, tt.running, problem)
+			}
+			project.HostAccess = grants
+			if r.settle(); r.Apps.Get("g").GetProblem() != "" {
+				t.Errorf("after a new grant: %v", r.Apps.Get("g"))
+			}
+		})
+	}
+}
