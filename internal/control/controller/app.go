@@ -175,6 +175,10 @@ func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem strin
 	if other := catalog.NamedIn(&p.st.Machines, g.GetMeta().GetProject(), name); other != nil {
 		return fmt.Sprintf("instance name conflicts with %s %s; rename or remove it", record.Noun(other), name)
 	}
+	if err := tenancy.CheckInstanceQuota(p.st, g); err != nil {
+		p.wait()
+		return fmt.Sprintf("create instance %d: %v", place.Number, err)
+	}
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, Project: g.GetMeta().GetProject()}, Kind: record.KindContainer,
 		InstanceOf: &argonv1.InstanceOf{

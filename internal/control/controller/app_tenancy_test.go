@@ -43,3 +43,18 @@ func TestWithdrawnGrantStartsNothing(t *testing.T) {
 		})
 	}
 }
+
+func TestEverywhereAppStaysWithinQuota(t *testing.T) {
+	g, quota := webApp(), &argonv1.Quota{Cpus: new(uint64(2))}
+	g.Spec = specWith(t, "everywhere: true")
+	r := newAppCluster(t, g, "a", "b", "c")
+	r.Projects.Put("default", &argonv1.Project{Meta: meta("default"), Spec: &argonv1.ProjectSpec{Quota: quota}})
+	r.settle()
+	r.expect("web-1@a", "web-2@b")
+	if problem := r.Apps.Get("g").GetProblem(); !strings.Contains(problem, "vCPU quota") {
+		t.Errorf("problem = %q", problem)
+	}
+	*quota.Cpus = 3
+	r.settle()
+	r.expect("web-1@a", "web-2@b", "web-3@c")
+}

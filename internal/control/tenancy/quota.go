@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"math/bits"
+	"slices"
 	"strconv"
 
 	"github.com/dustin/go-humanize"
@@ -29,14 +30,42 @@ func (u Usage) Proto() *argonv1.Quota {
 // UsageOf returns the usage of the project in which st resolves names. An app counts with all the
 // instances and volumes that its specification calls for, because the controller creates them
 // without checking the quota. The cost is linear in the size of the project.
-func UsageOf(st *catalog.State) (u Usage) {
+func UsageOf(st *catalog.State) Usage {
+	return usageOf(st, func(g *argonv1.App) (uint64, uint64) { return instanceCounts(st, g.GetSpec()) })
+}
+
+// CheckInstanceQuota returns an error if the quota cannot cover another instance of an app that runs on every
+// server. Admission has counted only the servers that existed at that time.
+func CheckInstanceQuota(st *catalog.State, g *argonv1.App) error {
+	quota := st.ProjectByKey(g.GetMeta().GetProject()).GetSpec().GetQuota()
+	if quota == nil || !g.GetSpec().GetEverywhere() {
+		return nil
+	}
+	usageWith := func(added uint64) Usage {
+		return usageOf(st.InProjectOf(g), func(app *argonv1.App) (uint64, uint64) {
+			if !app.GetSpec().GetEverywhere() {
+				return instanceCounts(st, app.GetSpec())
+			}
+			n := uint64(len(slices.Collect(st.InstancesOf(app.GetMeta().GetId()))))
+			if app.GetMeta().GetId() == g.GetMeta().GetId() {
+				n += added
+			}
+			return n, n
+		})
+	}
+	_, err := CheckQuota(quota, usageWith(0), usageWith(1))
+	return err
+}
+
+func usageOf(st *catalog.State, instances func(*argonv1.App) (total, concurrent uint64)) (u Usage) {
 	for m := range st.Machines.InProject() {
 		if m.GetInstanceOf() == nil {
 			u.addMachine(st, m)
 		}
 	}
 	for g := range st.Apps.InProject() {
-		u.addApp(st, g)
+		total, concurrent := instances(g)
+		u.addApp(st, g, total, concurrent)
 	}
 	for v := range st.Volumes.InProject() {
 		u.addStorage(max(v.GetSizeBytes(), v.GetDesiredSizeBytes()), 1)
@@ -86,8 +115,7 @@ func (u *Usage) addMachine(st *catalog.State, m *argonv1.Machine) {
 	}
 }
 
-func (u *Usage) addApp(st *catalog.State, g *argonv1.App) {
-	total, concurrent := instanceCounts(st, g.GetSpec())
+func (u *Usage) addApp(st *catalog.State, g *argonv1.App, total, concurrent uint64) {
 	template := g.GetSpec().GetTemplate()
 	// Instances of an earlier revision may be larger, and remain if the update stalls.
 	var cpus, memory uint64
