@@ -309,7 +309,7 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 	if looks := progressLine(v); looks != w.lastProgress {
 		w.lastProgress, w.changed = looks, now
 	}
-	why := blocker(g)
+	why := apps.Blocker(g)
 	for _, m := range v.GetInstances() {
 		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" {
 			why = describeInstance(m.GetMachine())
@@ -377,7 +377,7 @@ func progressLine(v *argonv1.AppView) string {
 		}
 		line += fmt.Sprintf(", %d to be replaced", old)
 	}
-	if p := blocker(v.GetApp()); p != "" {
+	if p := apps.Blocker(v.GetApp()); p != "" {
 		line += " (" + p + ")"
 	}
 	return line

@@ -201,14 +201,6 @@ func dependenciesCell(v *argonv1.AppView) output.Cell {
 	return output.Plain(strings.Join(list, ", "))
 }
 
-// blocker returns the app's problem or the dependency that it is waiting for, if any.
-func blocker(g *argonv1.App) string {
-	if what := g.GetWaitingFor(); what != "" {
-		return "waiting for " + what
-	}
-	return g.GetProblem()
-}
-
 // instanceNote describes an instance's part in an update, or else its last failure.
 func instanceNote(m *argonv1.Machine) string {
 	switch failure := m.GetStatus().GetLastFailure(); {

@@ -107,7 +107,12 @@ func planPass(guard *quarantine.Guard, st *catalog.State, now time.Time) (p pass
 		}
 		p.active = true
 		next := t
-		guard.Do(st, catalog.Ref{Kind: catalog.KindTask, ID: t.GetMeta().GetId()}, func() { next = advance(st, t) })
+		guard.Do(st, catalog.Ref{Kind: catalog.KindTask, ID: t.GetMeta().GetId()}, func() {
+			next = advance(st, t)
+			if expire := operations[t.GetProcedure()].expire; expire != nil && next.GetState() == running {
+				expire(st, next, now)
+			}
+		})
 		if next.GetState() != running {
 			next.Ended = timestamppb.New(now)
 			p.ended = append(p.ended, next)

@@ -128,3 +128,26 @@ func TestRunningTasksAreLimitedPerProject(t *testing.T) {
 		}
 	}
 }
+
+func TestBlockedRolloutEnds(t *testing.T) {
+	for _, c := range []struct {
+		app  string
+		age  time.Duration
+		ends bool
+	}{
+		{`problem:"no capacity"`, time.Minute, false},
+		{`problem:"no capacity"`, time.Hour, true},
+		{`waiting_for:"job migrate"`, time.Hour, true},
+		{`waiting_for:"job migrate" spec{update_deadline{seconds:7200}}`, time.Hour, false},
+		{``, time.Hour, false},
+	} {
+		st, task := catalog.NewState(), parse(t, &argonv1.Task{}, `meta{created{}} subject_id:"g" attempt:"2"`)
+		task.State, task.Procedure = running, argonv1connect.AppServiceSetAppProcedure
+		st.Tasks.Put("t", task)
+		st.Apps.Put("g", parse(t, &argonv1.App{}, "revision:2 updating:true "+c.app))
+		ended := planPass(nil, st, time.Unix(0, 0).Add(c.age)).ended
+		if (len(ended) == 1 && ended[0].GetState() == failed) != c.ends {
+			t.Errorf("%+v: ended tasks: %v", c, ended)
+		}
+	}
+}

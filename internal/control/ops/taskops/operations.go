@@ -2,6 +2,7 @@ package taskops
 
 import (
 	"context"
+	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
@@ -20,6 +21,8 @@ type operation struct {
 	// track makes the task detached. It derives the progress or the outcome from a state that
 	// contains the subject, and stores it in t.
 	track func(st *catalog.State, t *argonv1.Task)
+	// expire, if set, fails a running detached task whose work has been blocked for too long.
+	expire func(st *catalog.State, t *argonv1.Task, now time.Time)
 	// begin, if set, completes a new detached task, and reports whether the call started any work.
 	begin func(st *catalog.State, t *argonv1.Task, response any) bool
 	// cancel, if set, stops the work of a detached task. It must be idempotent.
@@ -50,9 +53,9 @@ var operations = map[string]operation{
 	argonv1connect.MachineServiceRestartMachineProcedure: {kind: catalog.KindMachine, title: "Restart machine %s", begin: beginStart, track: trackStart},
 	argonv1connect.MachineServiceStopMachineProcedure:    {kind: catalog.KindMachine, title: "Stop machine %s", track: trackStop},
 	argonv1connect.MachineServiceMigrateMachineProcedure: {kind: catalog.KindMachine, title: "Live-migrate machine %s", begin: beginMigration, track: trackMigration, cancel: cancelMigration},
-	argonv1connect.AppServiceSetAppProcedure:             {kind: catalog.KindApp, title: "Update app %s", begin: beginRollout, track: trackRollout},
-	argonv1connect.AppServiceRollBackAppProcedure:        {kind: catalog.KindApp, title: "Roll back app %s", begin: beginRollout, track: trackRollout},
-	argonv1connect.AppServiceRestartAppProcedure:         {kind: catalog.KindApp, title: "Restart app %s", begin: beginRollout, track: trackRollout},
+	argonv1connect.AppServiceSetAppProcedure:             rollout("Update app %s"),
+	argonv1connect.AppServiceRollBackAppProcedure:        rollout("Roll back app %s"),
+	argonv1connect.AppServiceRestartAppProcedure:         rollout("Restart app %s"),
 	argonv1connect.VolumeServiceScrubVolumeProcedure:     {kind: catalog.KindVolume, title: "Scrub volume %s", begin: beginScrub, track: trackScrub},
 	argonv1connect.VolumeServiceFlattenVolumeProcedure:   {kind: catalog.KindVolume, title: "Flatten volume %s", track: trackFlatten},
 	argonv1connect.VolumeServiceSetVolumeProcedure:       {kind: catalog.KindVolume, title: "Move volume %s", begin: beginMove, track: trackMove, cancel: cancelMove},
@@ -145,5 +148,11 @@ func noteProgress(t *argonv1.Task, response any) {
 		if r.GetFinished() {
 			t.DoneSteps++
 		}
+	}
+}
+
+func rollout(title string) operation {
+	return operation{
+		kind: catalog.KindApp, title: title, begin: beginRollout, track: trackRollout, expire: expireRollout,
 	}
 }

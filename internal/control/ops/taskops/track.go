@@ -154,11 +154,21 @@ func trackRollout(st *catalog.State, t *argonv1.Task) {
 			t.DoneSteps = min(t.DoneSteps+1, t.TotalSteps)
 		}
 	}
-	setProgress(t, cmp.Or(app.GetProblem(), "replacing instances"), 0, 0)
+	setProgress(t, cmp.Or(apps.Blocker(app), "replacing instances"), 0, 0)
 	if app.GetUpdatePaused() {
 		end(t, failed, app.GetProblem())
 	} else if !app.GetUpdating() {
 		end(t, succeeded, "rolled out revision "+t.GetAttempt())
+	}
+}
+
+// expireRollout fails the task of a blocked update after one update deadline, plus one for each updated
+// instance. The update itself stays pending, as after a Kubernetes Deployment's progress deadline.
+func expireRollout(st *catalog.State, t *argonv1.Task, now time.Time) {
+	app := st.Apps.Get(t.GetSubjectId())
+	perInstance := now.Sub(t.GetMeta().GetCreated().AsTime()) / time.Duration(t.GetDoneSteps()+1)
+	if reason := apps.Blocker(app); reason != "" && perInstance >= apps.UpdateDeadline(app.GetSpec()) {
+		end(t, failed, "update deadline exceeded, and the update is still pending: "+reason)
 	}
 }
 

@@ -104,3 +104,11 @@ func DependencyCycle(st *catalog.State, g *argonv1.App) []string {
 	}
 	return search(g)
 }
+
+// Blocker returns the app's problem or the dependency that the app is waiting for, if any.
+func Blocker(g *argonv1.App) string {
+	if what := g.GetWaitingFor(); what != "" {
+		return "waiting for " + what
+	}
+	return g.GetProblem()
+}
