@@ -1326,7 +1326,10 @@ type InstanceOf struct {
 	NextImageId string `protobuf:"bytes,10,opt,name=next_image_id,json=nextImageId,proto3" json:"next_image_id,omitempty"`
 	// When the instance was taken out of load balancing, because it is being replaced or removed. While
 	// this field is set, the app's DNS name omits the instance, and published ports prefer the others.
-	Withdrawn     *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=withdrawn,proto3" json:"withdrawn,omitempty"`
+	Withdrawn *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=withdrawn,proto3" json:"withdrawn,omitempty"`
+	// The assignment epoch at which the instance received its revision. Crashes in that epoch may predate
+	// the revision.
+	RevisionEpoch uint64 `protobuf:"varint,12,opt,name=revision_epoch,json=revisionEpoch,proto3" json:"revision_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1436,6 +1439,13 @@ func (x *InstanceOf) GetWithdrawn() *timestamppb.Timestamp {
 		return x.Withdrawn
 	}
 	return nil
+}
+
+func (x *InstanceOf) GetRevisionEpoch() uint64 {
+	if x != nil {
+		return x.RevisionEpoch
+	}
+	return 0
 }
 
 // TaskResult is the outcome of a job's task.
@@ -4660,8 +4670,10 @@ type MachineStatus struct {
 	LastFailure string `protobuf:"bytes,23,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
 	// The machine is waiting for a machine that is earlier in the start order.
 	AwaitsStartOrder bool `protobuf:"varint,24,opt,name=awaits_start_order,json=awaitsStartOrder,proto3" json:"awaits_start_order,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The number of consecutive crashes under the current assignment. A minute of uptime resets the count.
+	Crashes       uint32 `protobuf:"varint,25,opt,name=crashes,proto3" json:"crashes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MachineStatus) Reset() {
@@ -4811,6 +4823,13 @@ func (x *MachineStatus) GetAwaitsStartOrder() bool {
 		return x.AwaitsStartOrder
 	}
 	return false
+}
+
+func (x *MachineStatus) GetCrashes() uint32 {
+	if x != nil {
+		return x.Crashes
+	}
+	return 0
 }
 
 // PreparedImage is the result of unpacking an image ahead of an app update.
@@ -5075,7 +5094,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"restricted\x12\x1f\n" +
 	"\voriginal_id\x18\n" +
 	" \x01(\tR\n" +
-	"originalId\"\xe0\x02\n" +
+	"originalId\"\x87\x03\n" +
 	"\n" +
 	"InstanceOf\x12\x15\n" +
 	"\x06app_id\x18\x01 \x01(\tR\x05appId\x12\x10\n" +
@@ -5091,7 +5110,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"concurrent\x12\"\n" +
 	"\rnext_image_id\x18\n" +
 	" \x01(\tR\vnextImageId\x128\n" +
-	"\twithdrawn\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\twithdrawn\"r\n" +
+	"\twithdrawn\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\twithdrawn\x12%\n" +
+	"\x0erevision_epoch\x18\f \x01(\x04R\rrevisionEpoch\"r\n" +
 	"\n" +
 	"TaskResult\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
@@ -5411,7 +5431,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\aresumed\x12\x1c\n" +
 	"\tcancelled\x18\v \x01(\bR\tcancelled\x12;\n" +
 	"\vdrain_since\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"drainSince\"\xc4\x05\n" +
+	"drainSince\"\xde\x05\n" +
 	"\rMachineStatus\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12\x14\n" +
@@ -5432,7 +5452,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"beforeLoss\x12>\n" +
 	"\x0eprepared_image\x18\x16 \x01(\v2\x17.argon.v1.PreparedImageR\rpreparedImage\x12!\n" +
 	"\flast_failure\x18\x17 \x01(\tR\vlastFailure\x12,\n" +
-	"\x12awaits_start_order\x18\x18 \x01(\bR\x10awaitsStartOrder\"@\n" +
+	"\x12awaits_start_order\x18\x18 \x01(\bR\x10awaitsStartOrder\x12\x18\n" +
+	"\acrashes\x18\x19 \x01(\rR\acrashes\"@\n" +
 	"\rPreparedImage\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\"\x8d\x01\n" +

@@ -91,13 +91,13 @@ func (p *Pass) planReport(m *argonv1.Machine, o observation) {
 func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 	rc, key := p.rc, "machine/"+id
 	if epoch := m.GetAssignment().GetEpoch(); reconcile.AssignedTo(m, rc.ServerID) && epoch != local.epoch {
-		local.epoch, local.restartAt, local.crash = epoch, time.Time{}, ""
+		local.epoch, local.restartAt, local.crash, local.crashes = epoch, time.Time{}, "", 0
 		p.plan.ResetBackoff(key)
 	}
 	seen := p.observeMachine(key, m, local)
 	p.planNextImage(m, local)
 	o, ok := observe(m, rc.ServerID, seen, p.plan.Allowed)
-	o.prepared, o.lastFailure = local.prepared, local.crash
+	o.prepared, o.lastFailure, o.crashes = local.prepared, local.crash, local.recentCrashes(p.plan.Now)
 	if ok {
 		p.planReport(m, explainShutdown(o, p.plan.State.Cluster, m))
 	}

@@ -98,6 +98,14 @@ func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, al
 	return nil
 }
 
+// recentCrashes returns the number of consecutive crashes, or 0 once the guest has run for longRun.
+func (m *machine) recentCrashes(now time.Time) uint32 {
+	if g := m.guests[m.epoch]; g != nil && g.adopted && now.Sub(g.since) >= longRun {
+		return 0
+	}
+	return uint32(m.crashes)
+}
+
 // recordPowerOff sets a machine's desired state to stopped after its guest powered itself off.
 func (rc *Reconciler) recordPowerOff(ctx context.Context, m *argonv1.Machine) error {
 	const why = "powered off from inside"

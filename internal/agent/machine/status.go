@@ -45,6 +45,7 @@ type observation struct {
 	awaitsOrder bool
 	// lastFailure describes the last crash that this daemon process has seen.
 	lastFailure string
+	crashes     uint32
 	prepared    *argonv1.PreparedImage
 	// diskSizes are the sizes of the disks as announced to the guest.
 	diskSizes []*argonv1.DiskSize
@@ -145,7 +146,7 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 		Acceleration: accelerationOf(o.acceleration), MachineType: o.machineType, Starts: old.GetStarts(), Since: old.GetSince(),
 		Guest: o.guest, AwaitsStartOrder: o.awaitsOrder,
 		LimitsDetail: o.limits, DevicesDetail: o.devices, Unhealthy: o.unhealthy, DiskSizes: o.diskSizes,
-		PreparedImage: o.prepared, LastFailure: reconcile.Sanitize(o.lastFailure),
+		PreparedImage: o.prepared, LastFailure: reconcile.Sanitize(o.lastFailure), Crashes: o.crashes,
 	}
 	if next.LastFailure == "" && old.GetEpoch() == next.Epoch {
 		next.LastFailure = old.GetLastFailure()
@@ -159,6 +160,7 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 	same := old.GetState() == next.State && old.GetUnhealthy() == o.unhealthy && old.GetServerId() == serverID && old.GetEpoch() == next.Epoch
 	if same && !markedLost && old.GetReason() == next.Reason && old.GetAcceleration() == next.Acceleration && proto.Equal(old.GetGuest(), next.Guest) &&
 		old.GetLimitsDetail() == o.limits && old.GetDevicesDetail() == o.devices && old.GetMachineType() == next.MachineType &&
+		old.GetCrashes() == o.crashes &&
 		old.GetLastFailure() == next.LastFailure && proto.Equal(old.GetPreparedImage(), o.prepared) &&
 		slices.EqualFunc(old.GetDiskSizes(), o.diskSizes, func(a, b *argonv1.DiskSize) bool { return proto.Equal(a, b) }) {
 		return false

@@ -240,3 +240,26 @@ func TestRollbackOpensNoLoopbackPort(t *testing.T) {
 		}
 	}
 }
+
+func TestCrashLoopPausesUpdate(t *testing.T) {
+	const spec = "instances: 3 update_order: UPDATE_ORDER_STOP_FIRST on_update_failure: ON_UPDATE_FAILURE_PAUSE "
+	r := newAppCluster(t, webApp(), "a")
+	r.settle()
+	r.update(specWith(t, spec), "new")
+	for _, r.crashing = range []string{"new", ""} {
+		r.advance(time.Minute)
+		if g := r.Apps.Get("g"); g.GetUpdatePaused() != (r.crashing != "") {
+			t.Fatalf("crashing = %q: got %v", r.crashing, g)
+		}
+	}
+
+	// Earlier crashes are reported, but do not fail an update that restarts nothing.
+	r.crashing = "new"
+	r.settle()
+	r.update(specWith(t, spec+"template {priority: PRIORITY_LOW}"), "new")
+	r.settle()
+	g := appops.AppView(r.State, r.Apps.Get("g")).GetApp()
+	if g.GetUpdating() || !strings.Contains(g.GetProblem(), "crash loop") {
+		t.Errorf("want a complete update and a crash loop, got %v", g)
+	}
+}

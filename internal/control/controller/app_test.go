@@ -48,6 +48,8 @@ type appCluster struct {
 	seen Observation
 	// bad is a command whose instances exit immediately.
 	bad string
+	// crashing is a command whose instances are running again after repeated crashes.
+	crashing string
 	// unhealthy is a command whose instances run but fail their health check.
 	unhealthy string
 	// minHealthy is the lowest number of instances that were healthy at the same time, since the
@@ -132,6 +134,9 @@ func (r *appCluster) agent(m *argonv1.Machine) *argonv1.Machine {
 	}
 	next.Status = &argonv1.MachineStatus{State: state, ServerId: on, Epoch: m.GetAssignment().GetEpoch(), Reason: reason, Since: m.GetStatus().GetSince()}
 	next.Status.Unhealthy = r.unhealthy != "" && slices.Contains(m.GetSpec().GetContainer().GetCommand(), r.unhealthy)
+	if slices.Contains(m.GetSpec().GetContainer().GetCommand(), r.crashing) {
+		next.Status.Crashes = 2
+	}
 	next.Status.PreparedImage = r.prepared
 	if proto.Equal(next, m) {
 		return nil

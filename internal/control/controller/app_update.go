@@ -73,6 +73,11 @@ func (p *Planner) instanceFailure(g *argonv1.App, m *argonv1.Machine) string {
 	if image := s.GetPreparedImage(); apps.AwaitsImage(m) && image.GetImageId() == c.GetNextImageId() {
 		return fmt.Sprintf("prepare the image for instance %d: %s", c.GetNumber(), image.GetError())
 	}
+	// The instance may have restarted before the controller saw the failed state.
+	crashed := record.Running(m) && s.GetCrashes() > 0 && s.GetEpoch() > c.GetRevisionEpoch()
+	if crashed && c.GetRevision() == g.GetRevision() && !p.onLostServer(m) {
+		return fmt.Sprintf("instance %d did not become healthy: %s", c.GetNumber(), s.GetLastFailure())
+	}
 	if c.GetRevision() != g.GetRevision() || !p.failed(m, deadline) {
 		return ""
 	}

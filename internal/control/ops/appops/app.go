@@ -3,6 +3,7 @@ package appops
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -388,8 +389,19 @@ func checkInstancesStoppable(st *catalog.State, appID, action string) error {
 	return nil
 }
 
+// crashLoop describes an instance that is running, but has crashed repeatedly. It returns "" if there is none.
+func crashLoop(st *catalog.State, g *argonv1.App) string {
+	for m := range st.InstancesOf(g.GetMeta().GetId()) {
+		if s := m.GetStatus(); record.Running(m) && s.GetCrashes() > 1 {
+			return fmt.Sprintf("instance %d is in a crash loop: %s", m.GetInstanceOf().GetNumber(), s.GetLastFailure())
+		}
+	}
+	return ""
+}
+
 func AppView(st *catalog.State, g *argonv1.App) *argonv1.AppView {
-	if reason := quarantine.Reason(st, catalog.KindApp, g); reason != "" {
+	reason := cmp.Or(quarantine.Reason(st, catalog.KindApp, g), g.GetProblem(), crashLoop(st, g))
+	if reason != g.GetProblem() {
 		g = proto.CloneOf(g)
 		g.Problem = reason
 	}

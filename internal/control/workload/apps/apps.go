@@ -180,7 +180,7 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 	m.Meta.Labels = g.GetMeta().GetLabels()
 	m.Restricted = g.GetRestricted()
 	m.InstanceOf.Revision, m.InstanceOf.Concurrent = g.GetRevision(), !g.GetSpec().GetSingleton()
-	m.InstanceOf.NextImageId = ""
+	m.InstanceOf.NextImageId, m.InstanceOf.RevisionEpoch = "", m.GetAssignment().GetEpoch()
 	for _, n := range m.GetSpec().GetNetworks() {
 		i := slices.IndexFunc(had, func(h *argonv1.NetworkInterface) bool { return h.GetNetworkId() == n.GetNetworkId() })
 		if i >= 0 && len(n.GetAddresses()) == 0 {
