@@ -115,3 +115,14 @@ configs: {motd: {external: true, name: shop-motd-config}}`
 		t.Errorf("want only the apps to be removed, got:\n%s", got)
 	}
 }
+
+// No controller runs, so a command that waits for the update times out.
+func TestSecretChangeAwaitsUpdates(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.expect(shopProject("configs: [motd]"), applyStdin, 0, "app shop-web: create")
+	a.expect("a", "secret set shop-motd-config --no-wait", 0, "shop-web")
+	const timedOut = "app shop-web: 0 of 1 instances running"
+	a.expect("b", "secret set shop-motd-config --timeout 1ns", 1, timedOut)
+	a.expect("{kind: secret, name: shop-motd-config, value: abcd}", "apply -f - --timeout 1ns", 1, timedOut)
+}

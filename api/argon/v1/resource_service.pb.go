@@ -695,8 +695,10 @@ type ApplyResponse struct {
 	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// The changes that take effect at the next start of a machine.
 	PendingRestart []string `protobuf:"bytes,4,rep,name=pending_restart,json=pendingRestart,proto3" json:"pending_restart,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// See SetSecretResponse.updated_apps.
+	UpdatedApps   map[string]uint32 `protobuf:"bytes,5,rep,name=updated_apps,json=updatedApps,proto3" json:"updated_apps,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ApplyResponse) Reset() {
@@ -753,6 +755,13 @@ func (x *ApplyResponse) GetWarnings() []string {
 func (x *ApplyResponse) GetPendingRestart() []string {
 	if x != nil {
 		return x.PendingRestart
+	}
+	return nil
+}
+
+func (x *ApplyResponse) GetUpdatedApps() map[string]uint32 {
+	if x != nil {
+		return x.UpdatedApps
 	}
 	return nil
 }
@@ -1419,12 +1428,16 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"g\n" +
 	"\fApplyRequest\x12,\n" +
 	"\x05files\x18\x01 \x03(\v2\x16.argon.v1.ManifestFileR\x05files\x12)\n" +
-	"\x05steps\x18\x02 \x03(\v2\x13.argon.v1.ApplyStepR\x05steps\"\xa3\x01\n" +
+	"\x05steps\x18\x02 \x03(\v2\x13.argon.v1.ApplyStepR\x05steps\"\xb0\x02\n" +
 	"\rApplyResponse\x121\n" +
 	"\bresource\x18\x01 \x01(\v2\x15.argon.v1.ResourceRefR\bresource\x12\x1a\n" +
 	"\bfinished\x18\x02 \x01(\bR\bfinished\x12\x1a\n" +
 	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12'\n" +
-	"\x0fpending_restart\x18\x04 \x03(\tR\x0ependingRestart\"\xf3\x02\n" +
+	"\x0fpending_restart\x18\x04 \x03(\tR\x0ependingRestart\x12K\n" +
+	"\fupdated_apps\x18\x05 \x03(\v2(.argon.v1.ApplyResponse.UpdatedAppsEntryR\vupdatedApps\x1a>\n" +
+	"\x10UpdatedAppsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xf3\x02\n" +
 	"\fPruneRequest\x12,\n" +
 	"\x05files\x18\x01 \x03(\v2\x16.argon.v1.ManifestFileR\x05files\x12@\n" +
 	"\bselector\x18\x02 \x03(\v2$.argon.v1.PruneRequest.SelectorEntryR\bselector\x12\x12\n" +
@@ -1504,7 +1517,7 @@ func file_argon_v1_resource_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_resource_service_proto_rawDescData
 }
 
-var file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_argon_v1_resource_service_proto_goTypes = []any{
 	(*ManifestFile)(nil),           // 0: argon.v1.ManifestFile
 	(*ResourceRef)(nil),            // 1: argon.v1.ResourceRef
@@ -1528,12 +1541,13 @@ var file_argon_v1_resource_service_proto_goTypes = []any{
 	nil,                            // 19: argon.v1.ManifestFile.ArchiveDigestsEntry
 	nil,                            // 20: argon.v1.ManifestFile.PullPoliciesEntry
 	nil,                            // 21: argon.v1.PlanApplyRequest.PruneSelectorEntry
-	nil,                            // 22: argon.v1.PruneRequest.SelectorEntry
-	nil,                            // 23: argon.v1.ConvertComposeResponse.SelectorEntry
-	nil,                            // 24: argon.v1.Resource.LabelsEntry
-	nil,                            // 25: argon.v1.ListResourcesRequest.SelectorEntry
-	(*AppVolume)(nil),              // 26: argon.v1.AppVolume
-	(PullPolicy)(0),                // 27: argon.v1.PullPolicy
+	nil,                            // 22: argon.v1.ApplyResponse.UpdatedAppsEntry
+	nil,                            // 23: argon.v1.PruneRequest.SelectorEntry
+	nil,                            // 24: argon.v1.ConvertComposeResponse.SelectorEntry
+	nil,                            // 25: argon.v1.Resource.LabelsEntry
+	nil,                            // 26: argon.v1.ListResourcesRequest.SelectorEntry
+	(*AppVolume)(nil),              // 27: argon.v1.AppVolume
+	(PullPolicy)(0),                // 28: argon.v1.PullPolicy
 }
 var file_argon_v1_resource_service_proto_depIdxs = []int32{
 	19, // 0: argon.v1.ManifestFile.archive_digests:type_name -> argon.v1.ManifestFile.ArchiveDigestsEntry
@@ -1541,46 +1555,47 @@ var file_argon_v1_resource_service_proto_depIdxs = []int32{
 	1,  // 2: argon.v1.ApplyStep.resource:type_name -> argon.v1.ResourceRef
 	3,  // 3: argon.v1.ApplyStep.changes:type_name -> argon.v1.FieldChange
 	4,  // 4: argon.v1.ApplyStep.image:type_name -> argon.v1.StepImage
-	26, // 5: argon.v1.ApplyStep.previous_volumes:type_name -> argon.v1.AppVolume
-	27, // 6: argon.v1.StepImage.pull:type_name -> argon.v1.PullPolicy
+	27, // 5: argon.v1.ApplyStep.previous_volumes:type_name -> argon.v1.AppVolume
+	28, // 6: argon.v1.StepImage.pull:type_name -> argon.v1.PullPolicy
 	1,  // 7: argon.v1.PruneStep.resource:type_name -> argon.v1.ResourceRef
 	0,  // 8: argon.v1.PlanApplyRequest.files:type_name -> argon.v1.ManifestFile
 	21, // 9: argon.v1.PlanApplyRequest.prune_selector:type_name -> argon.v1.PlanApplyRequest.PruneSelectorEntry
-	27, // 10: argon.v1.PlanApplyRequest.pull:type_name -> argon.v1.PullPolicy
+	28, // 10: argon.v1.PlanApplyRequest.pull:type_name -> argon.v1.PullPolicy
 	1,  // 11: argon.v1.PlanApplyResponse.resources:type_name -> argon.v1.ResourceRef
 	2,  // 12: argon.v1.PlanApplyResponse.steps:type_name -> argon.v1.ApplyStep
 	5,  // 13: argon.v1.PlanApplyResponse.removals:type_name -> argon.v1.PruneStep
 	0,  // 14: argon.v1.ApplyRequest.files:type_name -> argon.v1.ManifestFile
 	2,  // 15: argon.v1.ApplyRequest.steps:type_name -> argon.v1.ApplyStep
 	1,  // 16: argon.v1.ApplyResponse.resource:type_name -> argon.v1.ResourceRef
-	0,  // 17: argon.v1.PruneRequest.files:type_name -> argon.v1.ManifestFile
-	22, // 18: argon.v1.PruneRequest.selector:type_name -> argon.v1.PruneRequest.SelectorEntry
-	0,  // 19: argon.v1.ConvertComposeRequest.files:type_name -> argon.v1.ManifestFile
-	0,  // 20: argon.v1.ConvertComposeResponse.manifest:type_name -> argon.v1.ManifestFile
-	23, // 21: argon.v1.ConvertComposeResponse.selector:type_name -> argon.v1.ConvertComposeResponse.SelectorEntry
-	24, // 22: argon.v1.Resource.labels:type_name -> argon.v1.Resource.LabelsEntry
-	25, // 23: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
-	14, // 24: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
-	15, // 25: argon.v1.WatchResourcesRequest.query:type_name -> argon.v1.ListResourcesRequest
-	14, // 26: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
-	27, // 27: argon.v1.ManifestFile.PullPoliciesEntry.value:type_name -> argon.v1.PullPolicy
-	6,  // 28: argon.v1.ResourceService.PlanApply:input_type -> argon.v1.PlanApplyRequest
-	8,  // 29: argon.v1.ResourceService.Apply:input_type -> argon.v1.ApplyRequest
-	10, // 30: argon.v1.ResourceService.Prune:input_type -> argon.v1.PruneRequest
-	12, // 31: argon.v1.ResourceService.ConvertCompose:input_type -> argon.v1.ConvertComposeRequest
-	15, // 32: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
-	17, // 33: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
-	7,  // 34: argon.v1.ResourceService.PlanApply:output_type -> argon.v1.PlanApplyResponse
-	9,  // 35: argon.v1.ResourceService.Apply:output_type -> argon.v1.ApplyResponse
-	11, // 36: argon.v1.ResourceService.Prune:output_type -> argon.v1.PruneResponse
-	13, // 37: argon.v1.ResourceService.ConvertCompose:output_type -> argon.v1.ConvertComposeResponse
-	16, // 38: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
-	18, // 39: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
-	34, // [34:40] is the sub-list for method output_type
-	28, // [28:34] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	22, // 17: argon.v1.ApplyResponse.updated_apps:type_name -> argon.v1.ApplyResponse.UpdatedAppsEntry
+	0,  // 18: argon.v1.PruneRequest.files:type_name -> argon.v1.ManifestFile
+	23, // 19: argon.v1.PruneRequest.selector:type_name -> argon.v1.PruneRequest.SelectorEntry
+	0,  // 20: argon.v1.ConvertComposeRequest.files:type_name -> argon.v1.ManifestFile
+	0,  // 21: argon.v1.ConvertComposeResponse.manifest:type_name -> argon.v1.ManifestFile
+	24, // 22: argon.v1.ConvertComposeResponse.selector:type_name -> argon.v1.ConvertComposeResponse.SelectorEntry
+	25, // 23: argon.v1.Resource.labels:type_name -> argon.v1.Resource.LabelsEntry
+	26, // 24: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
+	14, // 25: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
+	15, // 26: argon.v1.WatchResourcesRequest.query:type_name -> argon.v1.ListResourcesRequest
+	14, // 27: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
+	28, // 28: argon.v1.ManifestFile.PullPoliciesEntry.value:type_name -> argon.v1.PullPolicy
+	6,  // 29: argon.v1.ResourceService.PlanApply:input_type -> argon.v1.PlanApplyRequest
+	8,  // 30: argon.v1.ResourceService.Apply:input_type -> argon.v1.ApplyRequest
+	10, // 31: argon.v1.ResourceService.Prune:input_type -> argon.v1.PruneRequest
+	12, // 32: argon.v1.ResourceService.ConvertCompose:input_type -> argon.v1.ConvertComposeRequest
+	15, // 33: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
+	17, // 34: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
+	7,  // 35: argon.v1.ResourceService.PlanApply:output_type -> argon.v1.PlanApplyResponse
+	9,  // 36: argon.v1.ResourceService.Apply:output_type -> argon.v1.ApplyResponse
+	11, // 37: argon.v1.ResourceService.Prune:output_type -> argon.v1.PruneResponse
+	13, // 38: argon.v1.ResourceService.ConvertCompose:output_type -> argon.v1.ConvertComposeResponse
+	16, // 39: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
+	18, // 40: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
+	35, // [35:41] is the sub-list for method output_type
+	29, // [29:35] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_resource_service_proto_init() }
@@ -1597,7 +1612,7 @@ func file_argon_v1_resource_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_resource_service_proto_rawDesc), len(file_argon_v1_resource_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   26,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

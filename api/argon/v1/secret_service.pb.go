@@ -179,7 +179,9 @@ type SetSecretResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Secret *SecretView            `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"`
 	// The secret already had this value, so nothing changed.
-	Unchanged     bool `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	Unchanged bool `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	// The new revision of each running app whose rolling update the call has started, by name.
+	UpdatedApps   map[string]uint32 `protobuf:"bytes,3,rep,name=updated_apps,json=updatedApps,proto3" json:"updated_apps,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -226,6 +228,13 @@ func (x *SetSecretResponse) GetUnchanged() bool {
 		return x.Unchanged
 	}
 	return false
+}
+
+func (x *SetSecretResponse) GetUpdatedApps() map[string]uint32 {
+	if x != nil {
+		return x.UpdatedApps
+	}
+	return nil
 }
 
 type ListSecretsRequest struct {
@@ -767,10 +776,14 @@ const file_argon_v1_secret_service_proto_rawDesc = "" +
 	"allowEmpty\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"_\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf0\x01\n" +
 	"\x11SetSecretResponse\x12,\n" +
 	"\x06secret\x18\x01 \x01(\v2\x14.argon.v1.SecretViewR\x06secret\x12\x1c\n" +
-	"\tunchanged\x18\x02 \x01(\bR\tunchanged\"q\n" +
+	"\tunchanged\x18\x02 \x01(\bR\tunchanged\x12O\n" +
+	"\fupdated_apps\x18\x03 \x03(\v2,.argon.v1.SetSecretResponse.UpdatedAppsEntryR\vupdatedApps\x1a>\n" +
+	"\x10UpdatedAppsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"q\n" +
 	"\x12ListSecretsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
@@ -829,7 +842,7 @@ func file_argon_v1_secret_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_secret_service_proto_rawDescData
 }
 
-var file_argon_v1_secret_service_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_argon_v1_secret_service_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_argon_v1_secret_service_proto_goTypes = []any{
 	(*SecretView)(nil),               // 0: argon.v1.SecretView
 	(*SetSecretRequest)(nil),         // 1: argon.v1.SetSecretRequest
@@ -845,30 +858,32 @@ var file_argon_v1_secret_service_proto_goTypes = []any{
 	(*FetchSecretValueRequest)(nil),  // 11: argon.v1.FetchSecretValueRequest
 	(*FetchSecretValueResponse)(nil), // 12: argon.v1.FetchSecretValueResponse
 	nil,                              // 13: argon.v1.SetSecretRequest.LabelsEntry
-	(*Secret)(nil),                   // 14: argon.v1.Secret
+	nil,                              // 14: argon.v1.SetSecretResponse.UpdatedAppsEntry
+	(*Secret)(nil),                   // 15: argon.v1.Secret
 }
 var file_argon_v1_secret_service_proto_depIdxs = []int32{
-	14, // 0: argon.v1.SecretView.secret:type_name -> argon.v1.Secret
+	15, // 0: argon.v1.SecretView.secret:type_name -> argon.v1.Secret
 	13, // 1: argon.v1.SetSecretRequest.labels:type_name -> argon.v1.SetSecretRequest.LabelsEntry
 	0,  // 2: argon.v1.SetSecretResponse.secret:type_name -> argon.v1.SecretView
-	0,  // 3: argon.v1.ListSecretsResponse.secrets:type_name -> argon.v1.SecretView
-	1,  // 4: argon.v1.SecretService.SetSecret:input_type -> argon.v1.SetSecretRequest
-	3,  // 5: argon.v1.SecretService.ListSecrets:input_type -> argon.v1.ListSecretsRequest
-	5,  // 6: argon.v1.SecretService.RemoveSecret:input_type -> argon.v1.RemoveSecretRequest
-	7,  // 7: argon.v1.SecretService.RotateSecretKey:input_type -> argon.v1.RotateSecretKeyRequest
-	9,  // 8: argon.v1.SecretService.FetchSecretKey:input_type -> argon.v1.FetchSecretKeyRequest
-	11, // 9: argon.v1.SecretService.FetchSecretValue:input_type -> argon.v1.FetchSecretValueRequest
-	2,  // 10: argon.v1.SecretService.SetSecret:output_type -> argon.v1.SetSecretResponse
-	4,  // 11: argon.v1.SecretService.ListSecrets:output_type -> argon.v1.ListSecretsResponse
-	6,  // 12: argon.v1.SecretService.RemoveSecret:output_type -> argon.v1.RemoveSecretResponse
-	8,  // 13: argon.v1.SecretService.RotateSecretKey:output_type -> argon.v1.RotateSecretKeyResponse
-	10, // 14: argon.v1.SecretService.FetchSecretKey:output_type -> argon.v1.FetchSecretKeyResponse
-	12, // 15: argon.v1.SecretService.FetchSecretValue:output_type -> argon.v1.FetchSecretValueResponse
-	10, // [10:16] is the sub-list for method output_type
-	4,  // [4:10] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	14, // 3: argon.v1.SetSecretResponse.updated_apps:type_name -> argon.v1.SetSecretResponse.UpdatedAppsEntry
+	0,  // 4: argon.v1.ListSecretsResponse.secrets:type_name -> argon.v1.SecretView
+	1,  // 5: argon.v1.SecretService.SetSecret:input_type -> argon.v1.SetSecretRequest
+	3,  // 6: argon.v1.SecretService.ListSecrets:input_type -> argon.v1.ListSecretsRequest
+	5,  // 7: argon.v1.SecretService.RemoveSecret:input_type -> argon.v1.RemoveSecretRequest
+	7,  // 8: argon.v1.SecretService.RotateSecretKey:input_type -> argon.v1.RotateSecretKeyRequest
+	9,  // 9: argon.v1.SecretService.FetchSecretKey:input_type -> argon.v1.FetchSecretKeyRequest
+	11, // 10: argon.v1.SecretService.FetchSecretValue:input_type -> argon.v1.FetchSecretValueRequest
+	2,  // 11: argon.v1.SecretService.SetSecret:output_type -> argon.v1.SetSecretResponse
+	4,  // 12: argon.v1.SecretService.ListSecrets:output_type -> argon.v1.ListSecretsResponse
+	6,  // 13: argon.v1.SecretService.RemoveSecret:output_type -> argon.v1.RemoveSecretResponse
+	8,  // 14: argon.v1.SecretService.RotateSecretKey:output_type -> argon.v1.RotateSecretKeyResponse
+	10, // 15: argon.v1.SecretService.FetchSecretKey:output_type -> argon.v1.FetchSecretKeyResponse
+	12, // 16: argon.v1.SecretService.FetchSecretValue:output_type -> argon.v1.FetchSecretValueResponse
+	11, // [11:17] is the sub-list for method output_type
+	5,  // [5:11] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_secret_service_proto_init() }
@@ -884,7 +899,7 @@ func file_argon_v1_secret_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_secret_service_proto_rawDesc), len(file_argon_v1_secret_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

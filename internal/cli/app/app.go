@@ -3,7 +3,10 @@ package app
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -273,6 +276,18 @@ func Follow(ctx context.Context, sess *session.Session, c *client.Client, name s
 	})
 	p.Stop()
 	return v, err
+}
+
+// AwaitUpdates waits for the updates of apps to the given revisions, and returns all of their failures.
+func AwaitUpdates(
+	ctx context.Context, sess *session.Session, c *client.Client, revisions map[string]uint32, wait cliflag.Wait,
+) error {
+	var failures []error
+	for _, name := range slices.Sorted(maps.Keys(revisions)) {
+		_, err := Follow(ctx, sess, c, name, revisions[name], wait)
+		failures = append(failures, err)
+	}
+	return errors.Join(failures...)
 }
 
 // appWait holds the state of a command that waits for an app.

@@ -3,6 +3,7 @@ package apply
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"connectrpc.com/connect"
@@ -38,25 +39,34 @@ func Execute(ctx context.Context, sess *session.Session, c *client.Client, files
 	if err != nil {
 		return err
 	}
-	if err := runSteps(ctx, sess, c, files, first); err != nil {
+	updated, err := runSteps(ctx, sess, c, files, first)
+	if err != nil {
 		return err
 	}
 	if !wait.NoWait {
 		if err := awaitAll(ctx, sess, c, plan, revisions, wait); err != nil {
 			return err
 		}
+		if err := app.AwaitUpdates(ctx, sess, c, updated, wait); err != nil {
+			return err
+		}
 	}
-	return runSteps(ctx, sess, c, files, deferred)
+	_, err = runSteps(ctx, sess, c, files, deferred)
+	return err
 }
 
-// runSteps asks the server to run steps, and shows the progress.
-func runSteps(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, steps []*argonv1.ApplyStep) error {
+// runSteps asks the server to run steps, and shows the progress. It returns the new revisions of the apps that
+// use a changed secret, which need not be in the files.
+func runSteps(
+	ctx context.Context, sess *session.Session, c *client.Client,
+	files []*argonv1.ManifestFile, steps []*argonv1.ApplyStep,
+) (map[string]uint32, error) {
 	if len(steps) == 0 {
-		return nil // the server would treat an empty list as a request to run every step
+		return nil, nil // the server would treat an empty list as a request to run every step
 	}
 	stream, err := c.Resources.Apply(ctx, &argonv1.ApplyRequest{Files: files, Steps: steps})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer stream.Close()
 	var line *output.Progress
@@ -67,10 +77,12 @@ func runSteps(ctx context.Context, sess *session.Session, c *client.Client, file
 		}
 	}
 	defer stop()
+	updated := map[string]uint32{}
 	for stream.Receive() {
 		stop()
 		m := stream.Msg()
 		sess.Warn(m.GetWarnings())
+		maps.Copy(updated, m.GetUpdatedApps())
 		for _, later := range m.GetPendingRestart() {
 			fmt.Fprintf(sess.Err, "%s: takes effect at the next start: %s\n", title(m.GetResource()), later)
 		}
@@ -78,7 +90,7 @@ func runSteps(ctx context.Context, sess *session.Session, c *client.Client, file
 			line = sess.StartProgress(title(m.GetResource()))
 		}
 	}
-	return stream.Err()
+	return updated, stream.Err()
 }
 
 // confirmRemovals asks the user to confirm the resources that `argon apply` will remove. It is

@@ -84,7 +84,7 @@ func prepareImages(ctx context.Context, sess *session.Session, c *client.Client,
 			rest = append(rest, s)
 		}
 	}
-	if err := runSteps(ctx, sess, c, files, logins); err != nil {
+	if _, err := runSteps(ctx, sess, c, files, logins); err != nil {
 		return nil, err
 	}
 	for _, s := range rest {

@@ -23,14 +23,17 @@ import (
 	"github.com/argon-cluster/argon/internal/host/runopts"
 )
 
+// AwaitFunc waits until apps have been updated to the given revisions, which are keyed by app name.
+type AwaitFunc func(context.Context, *session.Session, *client.Client, map[string]uint32, cliflag.Wait) error
+
 // NewCommand returns the "argon secret" command.
-func NewCommand(sess *session.Session) *cobra.Command {
+func NewCommand(sess *session.Session, await AwaitFunc) *cobra.Command {
 	cmd := command.Group("secret", "Manage secrets for apps and machines",
 		`  argon secret set db-password --file password.txt
   argon app run db --image postgres:16 --singleton \
       --env-secret POSTGRES_PASSWORD=db-password
   argon secret ls`,
-		setCommand(sess), listCommand(sess), removeCommand(sess), rotateCommand(sess))
+		setCommand(sess, await), listCommand(sess), removeCommand(sess), rotateCommand(sess))
 	cmd.Long = `Secrets are stored encrypted in the catalog. The encryption key is on every
 server that may vote, in secret-keys in its data directory. It is not part of
 catalog backups, so keep a copy with them. Only the apps that use a secret can
@@ -43,8 +46,9 @@ read its value.`
 // instead of storing a truncated one.
 const maxSecretInput = 1 << 20
 
-func setCommand(sess *session.Session) *cobra.Command {
+func setCommand(sess *session.Session, await AwaitFunc) *cobra.Command {
 	var file string
+	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create a secret or change its value",
 		Long: `Reads the secret's value from a file or from standard input. On a terminal, it
@@ -54,7 +58,8 @@ removed.
 The instances of apps that use the secret are replaced one at a time. If they do
 not become healthy, an app without volumes is rolled back to the previous
 value, and the update of an app with volumes pauses (see "argon app
-update --help"). Machines get the new value at their next start.`,
+update --help"). The command waits for these updates, and fails if one of them
+fails. Machines get the new value at their next start.`,
 		Example: `  argon secret set db-password
   argon secret set tls-key --file server.key
   pwgen -s 32 1 | argon secret set db-password`,
@@ -63,6 +68,7 @@ update --help"). Machines get the new value at their next start.`,
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&file, "file", "-", "read the value from `FILE`, or from standard input if it is -")
 	completion.Files(cmd, "file")
+	wait.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		value, err := readSecret(ctx, sess, args[0], file)
 		if err != nil {
@@ -80,6 +86,9 @@ update --help"). Machines get the new value at their next start.`,
 		}
 		if machines := res.GetSecret().GetMachines(); !res.GetUnchanged() && len(machines) > 0 {
 			fmt.Fprintf(sess.Err, "machines that get the new value at their next start: %s\n", strings.Join(machines, ", "))
+		}
+		if err := await(ctx, sess, c, res.GetUpdatedApps(), wait); err != nil {
+			return fmt.Errorf("roll out the new value of secret %s: %w", args[0], err)
 		}
 		return output.PrintOne(sess.Out, *f, res.GetSecret(), secretColumns)
 	})

@@ -48,11 +48,12 @@ func (p *State) readSecretValues(ctx context.Context, c Service, desired []*Docu
 	return nil
 }
 
-func writeSecret(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) error {
+func writeSecret(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) error {
 	as := s.desired.(*argonv1.SetSecretRequest)
-	_, err := mutate(ctx, c, c.Secrets.SetSecret, &argonv1.SetSecretRequest{
+	res, err := mutate(ctx, c, c.Secrets.SetSecret, &argonv1.SetSecretRequest{
 		Name: s.Name, Value: as.GetValue(), AllowEmpty: true, Labels: as.GetLabels(), RemoveLabels: s.removeLabels, Revision: s.revision,
 	})
+	report.UpdatedApps = res.GetUpdatedApps()
 	return err
 }
 

@@ -40,11 +40,12 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 	if len(value) == 0 && !req.GetAllowEmpty() || len(value) > MaxSecret {
 		return nil, ops.Invalidf("%s: invalid size of %d bytes (want 1 byte to %s)", ops.Resource{Kind: "secret", Name: name}, len(value), humanize.IBytes(MaxSecret))
 	}
-	same := false
+	same, updated := false, map[string]uint32{}
 	st, err := s.Parts.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		old, known := ops.ByName(&st.Secrets, name)
 		next := &argonv1.Secret{Meta: st.NewMeta(name)}
 		same = false
+		clear(updated)
 		if r := old.GetRegistry(); r != nil {
 			return ops.Errorf(ops.ReasonInUse, "%s is the login for registry %s: log in again to change it", ops.Resource{Kind: "secret", Name: name}, r.GetHost())
 		}
@@ -73,6 +74,9 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 		for g := range st.AppsWith(name) {
 			if g := withLatest(g, next, timestamppb.New(s.Parts.Now())); g != nil {
 				txn.Put(g)
+				if g.GetSpec().GetJob() == nil && g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+					updated[g.GetMeta().GetName()] = g.GetRevision()
+				}
 				same = false
 			}
 		}
@@ -89,7 +93,7 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 	if !ok {
 		return nil, ops.NotFound("secret", name)
 	}
-	return &argonv1.SetSecretResponse{Secret: SecretView(st, now), Unchanged: same}, nil
+	return &argonv1.SetSecretResponse{Secret: SecretView(st, now), Unchanged: same, UpdatedApps: updated}, nil
 }
 
 // checkNotStoreKey returns an error if a secret holds the key of a Ceph store.
