@@ -305,3 +305,19 @@ func TestAppRecordsRequiredGrants(t *testing.T) {
 		}
 	}
 }
+
+func TestAppWithoutInstancesKeepsBridgedAddress(t *testing.T) {
+	w := newTenants(t)
+	w.changeServer("A", func(s *argonv1.Server) { s.Bridges = []string{"br0"} })
+	const lan, nic = `{"name": "lan", "spec": {"bridged": {%s}}}`, `, "networks": [{"networkId": "lan", %q: [%q]}]`
+	w.root.ok("CreateNetwork", lan, `"bridge": "br0", "subnets": ["192.0.2.0/24"], "range": "192.0.2.10-192.0.2.50"`)
+	w.root.ok("CreateApp", newApp, "a", fmt.Sprintf(nic, "addresses", "192.0.2.40"))
+	w.root.ok("CreateApp", newApp, "b", fmt.Sprintf(nic, "addresses", "192.0.2.60"))
+	w.root.fails("app a", "SetNetwork", lan, `"range": "192.0.2.10-192.0.2.30"`)
+	w.root.fails("app b", "SetNetwork", lan, `"gateway": "192.0.2.60"`)
+	w.root.fails("app a", "CreateMachine", newMachine, "m", fmt.Sprintf(nic, "allowedIps", "192.0.2.40"))
+	w.root.ok("SetNetwork", lan, `"range": "192.0.2.10-192.0.2.40"`)
+	w.root.ok("CreateMachine", newMachine, "m", "")
+	const floating = `{"name": "x", "spec": {"networkId": "lan", "ips": ["192.0.2.60"], "to": {"machineId": "m"}}}`
+	w.root.fails("app b", "CreateFloatingIP", floating)
+}

@@ -171,6 +171,9 @@ func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is ops.Resource, 
 	for _, m := range addressUsers(st, n, a) {
 		return ops.Errorf(ops.ReasonInUse, "%s: %s has %s already: choose another address", is, ops.Describe(st, record.Noun(m), m), a)
 	}
+	if owner := otherApp(st, "", st.AppsWithAddress(n.GetMeta().GetId(), a.String())); owner != "" {
+		return ops.Errorf(ops.ReasonInUse, "%s: %s has %s already: choose another address", is, owner, a)
+	}
 	lan := n.GetSpec().GetBridged()
 	if a.String() == lan.GetGateway() {
 		return ops.Errorf(ops.ReasonInUse, "%s: the gateway of network %s has %s already: choose another address", is, n.GetMeta().GetName(), a)

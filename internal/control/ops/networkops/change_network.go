@@ -113,6 +113,15 @@ func checkChanged(st *catalog.State, is ops.Resource, old *argonv1.Network, lan 
 				Suggest(ops.RemedyWith(ops.ActionChangeAddress, "machine", m.GetMachine(), old.GetMeta().GetName()))
 		}
 	}
+	for g := range st.AppsIn(old.GetMeta().GetId()) { // An app keeps its addresses even without instances.
+		owner := ops.Describe(st, record.AppNoun(g), g)
+		for _, a := range requestedAddresses(g, old) {
+			if a.String() == lan.GetGateway() || had.Contains(a) && !has.Contains(a) {
+				return ops.Errorf(ops.ReasonInUse,
+					"%s: %s has address %s, which cannot become the gateway or leave the range", is, owner, a)
+			}
+		}
+	}
 	for a := range st.FloatingIPsIn(old.GetMeta().GetId()) {
 		floatingIP := ops.Resource{Kind: "floating-ip", Name: a.GetMeta().GetName()}
 		for _, text := range a.GetSpec().GetIps() {
@@ -126,4 +135,16 @@ func checkChanged(st *catalog.State, is ops.Resource, old *argonv1.Network, lan 
 		}
 	}
 	return nil
+}
+
+// requestedAddresses returns the addresses that an app's template requests in a network.
+func requestedAddresses(g *argonv1.App, n *argonv1.Network) (list []netip.Addr) {
+	for _, nic := range g.GetSpec().GetTemplate().GetNetworks() {
+		for _, text := range nic.GetAddresses() {
+			if a, err := netip.ParseAddr(text); err == nil && nic.GetNetworkId() == n.GetMeta().GetId() {
+				list = append(list, a)
+			}
+		}
+	}
+	return list
 }

@@ -112,6 +112,9 @@ func checkOptionsApply(n *argonv1.Network, nic *argonv1.NetworkInterface) error 
 func checkAllowedAddresses(st *catalog.State, n *argonv1.Network, nic *argonv1.NetworkInterface) error {
 	for _, text := range nic.GetAllowedMacs() {
 		mac, _ := hypervisor.ParseMAC(text) // validated by checkNICSyntax
+		if owner := otherApp(st, "", st.AppsWithMAC(mac)); owner != "" {
+			return fmt.Errorf("allowed MAC address %s belongs to %s", mac, owner)
+		}
 		for owner := range st.MachinesWithMAC(mac) {
 			return fmt.Errorf("allowed MAC address %s belongs to %s", mac, ops.Describe(st, record.Noun(owner), owner))
 		}
@@ -126,6 +129,10 @@ func checkAllowedAddresses(st *catalog.State, n *argonv1.Network, nic *argonv1.N
 			}
 			for owner := range st.MachinesWithAddress(n.GetMeta().GetId(), allowed.Addr().String()) {
 				return fmt.Errorf("allowed IP %s belongs to %s", allowed.Addr(), ops.Describe(st, record.Noun(owner), owner))
+			}
+			requesting := st.AppsWithAddress(n.GetMeta().GetId(), allowed.Addr().String())
+			if owner := otherApp(st, "", requesting); owner != "" {
+				return fmt.Errorf("allowed IP %s belongs to %s", allowed.Addr(), owner)
 			}
 			// The gateway of a bridged network may be the virtual IP of two router guests.
 			if err := checkAddress(st, n, subnet, allowed.Addr()); err != nil && allowed.Addr().String() != n.GetSpec().GetBridged().GetGateway() {
