@@ -45,3 +45,10 @@ func (st *State) AppsWithAddress(networkID, address string) iter.Seq[*argonv1.Ap
 func (st *State) AppsFailedOn(serverID string) iter.Seq[*argonv1.App] {
 	return st.Apps.Linked(toServer(serverID))
 }
+
+func toDependency(project, app string) string { return "dependency/" + project + "/" + app }
+
+// Dependents yields the apps that list g as a dependency.
+func (st *State) Dependents(g *argonv1.App) iter.Seq[*argonv1.App] {
+	return st.Apps.Linked(toDependency(g.GetMeta().GetProject(), g.GetMeta().GetName()))
+}

@@ -213,6 +213,9 @@ func appLinks(g *argonv1.App) []string {
 	if id := g.GetFailedUpdate().GetServerId(); id != "" {
 		links = append(links, toServer(id))
 	}
+	for _, d := range g.GetSpec().GetDependsOn() {
+		links = append(links, toDependency(g.GetMeta().GetProject(), d.GetApp()))
+	}
 	links = append(links, templateLinks(g.GetSpec().GetTemplate())...)
 	if g.GetSpec().GetEverywhere() {
 		links = append(links, everywhere)

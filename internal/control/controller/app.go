@@ -130,9 +130,6 @@ func (p *Planner) waitsForDependencies(g *argonv1.App, instances map[uint32]*arg
 	if g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || slices.ContainsFunc(values(instances), started) {
 		return false
 	}
-	if len(g.GetSpec().GetDependsOn()) > 0 {
-		p.wait() // The failure of a dependency does not cause this app to be planned.
-	}
 	what := apps.WaitingFor(p.st, g)
 	if what != "" {
 		p.recordWait(g, what)
@@ -160,7 +157,6 @@ func (p *Planner) yieldsVolumes(g *argonv1.App, instances map[uint32]*argonv1.Ma
 }
 
 func (p *Planner) recordWait(g *argonv1.App, what string) {
-	p.wait()
 	if what != g.GetWaitingFor() {
 		next := proto.CloneOf(g)
 		next.WaitingFor, next.Problem, next.UpdatePaused = what, "", false

@@ -80,13 +80,13 @@ func (t todo) changed(st *catalog.State, r catalog.Ref) {
 	}
 }
 
-// app adds an app, the jobs that it awaits, and the apps that await it.
+// app adds an app, the jobs that it awaits, and the apps that depend on it.
 func (t todo) app(st *catalog.State, id string) {
 	t.add(catalog.KindApp, id)
 	for job := range apps.AwaitedJobs(st, st.Apps.Get(id)) {
 		t.add(catalog.KindApp, job.GetMeta().GetId())
 	}
-	for _, g := range apps.Awaiting(st, st.Apps.Get(id)) {
+	for g := range st.Dependents(st.Apps.Get(id)) {
 		t.add(catalog.KindApp, g.GetMeta().GetId())
 	}
 }
@@ -114,7 +114,7 @@ func (t todo) server(st *catalog.State, id string) {
 		t.machine(st, m.GetMeta().GetId())
 	}
 	for g := range st.AppsEverywhere() {
-		t.add(catalog.KindApp, g.GetMeta().GetId())
+		t.app(st, g.GetMeta().GetId())
 	}
 }
 
@@ -128,7 +128,7 @@ func (t todo) machine(st *catalog.State, id string) {
 		t.checkpoint(st, c)
 	}
 	if c := m.GetInstanceOf(); c != nil {
-		t.add(catalog.KindApp, c.GetAppId())
+		t.app(st, c.GetAppId())
 	}
 }
 

@@ -29,7 +29,7 @@ func Awaiting(st *catalog.State, job *argonv1.App) (list []*argonv1.App) {
 	if job.GetSpec().GetJob() == nil {
 		return nil
 	}
-	for g := range st.InProjectOf(job).Apps.InProject() {
+	for g := range st.Dependents(job) {
 		for awaited := range AwaitedJobs(st, g) {
 			if awaited.GetMeta().GetId() == job.GetMeta().GetId() {
 				list = append(list, g)
