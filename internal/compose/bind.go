@@ -19,6 +19,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/control/apply"
 	"github.com/argon-cluster/argon/internal/control/ops/secretops"
+	"github.com/argon-cluster/argon/internal/host/filetree"
 )
 
 // This file translates bind mounts. An instance can run on any server, so it never sees a local path.
@@ -46,8 +47,9 @@ func (f localFile) isBinary() bool { return !utf8.Valid(f.content) || slices.Con
 func (c *converter) mountLocalPath(mounts []mount) {
 	m := mounts[0]
 	key, name := m.key(), c.bindName(m)
-	inProject := within(m.Source, c.project.WorkingDir)
-	if !inProject && (m.Source == "/" || slices.ContainsFunc(hostPaths, func(dir string) bool { return within(m.Source, dir) })) {
+	inProject := filetree.Within(m.Source, c.project.WorkingDir)
+	onHost := slices.ContainsFunc(hostPaths, func(dir string) bool { return filetree.Within(m.Source, dir) })
+	if !inProject && (m.Source == "/" || onHost) {
 		c.fail(key, "%s belongs to the host and cannot be mounted: containers have no access to their server or to a Docker API", name)
 		return
 	}
@@ -82,7 +84,7 @@ func (c *converter) mountLocalPath(mounts []mount) {
 // warnIfOutside reports the upload of a local path that is not part of the project directory.
 func (c *converter) warnIfOutside(key, source string) {
 	dir, _ := filepath.EvalSymlinks(c.project.WorkingDir)
-	if target, err := filepath.EvalSymlinks(source); err == nil && !within(target, dir) {
+	if target, err := filepath.EvalSymlinks(source); err == nil && !filetree.Within(target, dir) {
 		c.warn(key, "%s is copied from this computer to the cluster", target)
 	}
 }
@@ -124,7 +126,7 @@ func (c *converter) mountFiles(source string, files []localFile, mounts []mount)
 // isCovered reports whether a deeper mount of the same service hides a path inside m.
 func (m mount) isCovered(target string) bool {
 	return slices.ContainsFunc(m.service.Volumes, func(v types.ServiceVolumeConfig) bool {
-		return within(target, v.Target) && !within(m.Target, v.Target)
+		return filetree.Within(target, v.Target) && !filetree.Within(m.Target, v.Target)
 	})
 }
 
@@ -132,11 +134,11 @@ func (m mount) isCovered(target string) bool {
 // subdirectory of the build context does not count, because it may hold data.
 func (m mount) isSourceCode() bool {
 	build := m.service.Build
-	if build == nil || !within(m.Source, build.Context) {
+	if build == nil || !filetree.Within(m.Source, build.Context) {
 		return false
 	}
 	info, err := os.Stat(m.Source)
-	return m.ReadOnly || within(build.Context, m.Source) || err == nil && !info.IsDir()
+	return m.ReadOnly || filetree.Within(build.Context, m.Source) || err == nil && !info.IsDir()
 }
 
 // bindName identifies the source of a bind mount independently of where the project is checked out.
@@ -152,17 +154,12 @@ func (c *converter) warnNestedBinds(mounts []mount) {
 	mounts = slices.DeleteFunc(mounts, func(m mount) bool { return m.Type != types.VolumeTypeBind })
 	for _, inner := range mounts {
 		for _, outer := range mounts {
-			if inner.Source != outer.Source && within(inner.Source, outer.Source) && !(inner.ReadOnly && outer.ReadOnly) {
+			nested := inner.Source != outer.Source && filetree.Within(inner.Source, outer.Source)
+			if nested && !(inner.ReadOnly && outer.ReadOnly) {
 				c.warn(inner.key(), "%s and %s are stored separately, so writes to one do not appear in the other", c.bindName(inner), c.bindName(outer))
 			}
 		}
 	}
-}
-
-// within reports whether a path is dir or is below it.
-func within(name, dir string) bool {
-	rel, err := filepath.Rel(dir, name)
-	return err == nil && filepath.IsLocal(rel)
 }
 
 var fileExtension = regexp.MustCompile(`[^/]\.[A-Za-z]{2,}$`)
@@ -184,7 +181,7 @@ func readLocalFiles(source string) (files []localFile, err error) {
 			return errTooLarge
 		}
 		// In Docker, a symlink cannot expose a file outside the mounted directory either.
-		if target, err := filepath.EvalSymlinks(name); err != nil || !within(target, source) {
+		if target, err := filepath.EvalSymlinks(name); err != nil || !filetree.Within(target, source) {
 			return fmt.Errorf("symlink %s does not point to a file in %s", name, source)
 		}
 		f, err := readLocalFile(name)

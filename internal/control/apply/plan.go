@@ -13,6 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -143,9 +144,6 @@ func labelsOf(m proto.Message) map[string]string {
 // instanceSuffix matches the numeric suffix of an app instance's name.
 var instanceSuffix = regexp.MustCompile(`-[0-9]+$`)
 
-// isFile reports whether an image reference is a local file path.
-func isFile(image string) bool { return strings.HasPrefix(image, ".") || strings.HasPrefix(image, "/") }
-
 // checkReferences returns an error for each resource that a document refers to, but that neither
 // exists in the cluster nor is defined by another document.
 func (p *State) checkReferences(d *Document, desired []*Document) error {
@@ -160,7 +158,7 @@ func (p *State) checkReferences(d *Document, desired []*Document) error {
 		case r.Kind == catalog.KindMachine && (has(kindShare, r.Name) || has(catalog.KindApp, r.Name) || has(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))):
 		case r.Kind == "app image" && r.Name != "": // it may be in a registry, or in a file that the client imports
 		case d.Kind == catalog.KindMachine && r.Kind == catalog.KindImage && strings.Contains(r.Name, "://"): // it will be downloaded
-		case r.Kind == "app image", r.Kind == catalog.KindImage && isFile(r.Name):
+		case r.Kind == "app image", r.Kind == catalog.KindImage && image.IsLocalFile(r.Name):
 			found.add(fmt.Errorf("%s: %s: %s: %q is a file: import it first, and use the image's name", d.Where, d, r.Field, r.Name))
 		case r.Kind == catalog.KindSecret:
 			found.add(ops.WithRemedies(fmt.Errorf("%s: %s: %s: secret %q not found", d.Where, d, r.Field, r.Name),

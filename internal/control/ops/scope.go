@@ -2,6 +2,7 @@ package ops
 
 import (
 	"context"
+	"iter"
 	"slices"
 
 	"github.com/dustin/go-humanize/english"
@@ -11,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -180,7 +182,18 @@ func replace[M proto.Message](dst, src M) {
 
 // countProject adds the workloads and volumes of the selected project to the totals in res.
 func countProject(res *argonv1.StatusResponse, st *catalog.State) {
-	for m := range st.Machines.InProject() {
+	CountWorkloads(res, st, st.Machines.InProject())
+	for v := range st.Volumes.InProject() {
+		res.VolumesTotal++
+		if health, _ := driver.For(v).Health(st, v); health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED || health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {
+			res.VolumesDegraded++
+		}
+	}
+}
+
+// CountWorkloads adds machines and app instances to the totals in res.
+func CountWorkloads(res *argonv1.StatusResponse, st *catalog.State, workloads iter.Seq[*argonv1.Machine]) {
+	for m := range workloads {
 		if record.ServesShare(m.GetSpec()) {
 			continue
 		}
@@ -188,14 +201,9 @@ func countProject(res *argonv1.StatusResponse, st *catalog.State) {
 		if record.IsContainer(m) {
 			total, running = &res.InstancesTotal, &res.InstancesRunning
 		}
-		if *total++; record.Running(m) {
+		*total++
+		if record.HasGuest(m) && placement.Alive(st, m.GetStatus().GetServerId()) {
 			*running++
-		}
-	}
-	for v := range st.Volumes.InProject() {
-		res.VolumesTotal++
-		if health, _ := driver.For(v).Health(st, v); health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED || health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {
-			res.VolumesDegraded++
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/host/filetree"
 )
 
 // placeFiles writes the container's injected files to filesDir, from which runc mounts them. It
@@ -56,7 +57,7 @@ func (k *creator) placeFile(f container.File, at string) error {
 // runc must not do this, because the share's other clients can plant symlinks at any time.
 func placeInShares(shares, files []container.Mount) (rest []container.Mount, err error) {
 	for _, f := range files {
-		i := slices.IndexFunc(shares, func(s container.Mount) bool { return isUnder(f.Target, s.Target) })
+		i := slices.IndexFunc(shares, func(s container.Mount) bool { return filetree.Within(f.Target, s.Target) })
 		if i < 0 {
 			rest = append(rest, f)
 		} else if err := bindBeneath(f.Source, shares[i].Source, strings.TrimPrefix(f.Target, shares[i].Target+"/")); err != nil {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/container/runc"
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/host/runopts"
 )
 
@@ -62,7 +63,7 @@ func tmpfsMode(root string, t runopts.Tmpfs) (uint32, error) {
 		return 0, err
 	}
 	var about unix.Stat_t
-	if isUnder(target, "/dev") || reserved(target) || unix.Lstat(filepath.Join(root, target), &about) != nil {
+	if filetree.Within(target, "/dev") || reserved(target) || unix.Lstat(filepath.Join(root, target), &about) != nil {
 		return 0o1777, nil
 	}
 	return about.Mode & 0o7777, nil

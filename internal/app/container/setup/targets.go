@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/host/filetree"
 )
 
 // runc prepares a container's mounts while the host's file system is still its root, and some runc
@@ -69,7 +70,8 @@ func (t *mountTable) parentsFirst(mounts []specs.Mount) []specs.Mount {
 	keys := map[string]string{}
 	for _, m := range mounts {
 		// The outermost mount hides the image's symlinks below its target.
-		outer := mounts[slices.IndexFunc(mounts, func(o specs.Mount) bool { return isUnder(m.Destination, o.Destination) })]
+		contains := func(o specs.Mount) bool { return filetree.Within(m.Destination, o.Destination) }
+		outer := mounts[slices.IndexFunc(mounts, contains)]
 		resolved, _ := t.resolve(outer.Destination) // resolveTargets reports the error
 		keys[m.Destination] = resolved + strings.TrimPrefix(m.Destination, outer.Destination)
 	}
@@ -92,12 +94,9 @@ func (t *mountTable) checkSystemDir(dir string) error {
 
 // reserved reports whether a mount at target would replace the root or a part of a system mount.
 func reserved(target string) bool {
-	inSystemDir := slices.ContainsFunc(systemDirs, func(dir string) bool { return isUnder(target, dir) })
-	return target == "/" || inSystemDir && !isUnder(target, "/dev/shm")
+	inSystemDir := slices.ContainsFunc(systemDirs, func(dir string) bool { return filetree.Within(target, dir) })
+	return target == "/" || inSystemDir && !filetree.Within(target, "/dev/shm")
 }
-
-// isUnder reports whether name is dir or is inside it.
-func isUnder(name, dir string) bool { return name == dir || strings.HasPrefix(name, dir+"/") }
 
 // resolve follows the symlinks in an absolute path as a process in the container would. Elements
 // that do not exist are kept; runc creates them.
@@ -132,7 +131,7 @@ func (t *mountTable) readlink(name string) (string, error) {
 	}
 	source, rest := t.root, name
 	for _, m := range slices.Backward(t.mounted) {
-		if !isUnder(name, m.Destination) {
+		if !filetree.Within(name, m.Destination) {
 			continue
 		}
 		// The path is either the mount point itself, or lies in a file system that is not a bind
@@ -140,7 +139,7 @@ func (t *mountTable) readlink(name string) (string, error) {
 		if name == m.Destination || m.Type != "bind" {
 			return "", nil
 		}
-		if isUnder(m.Source, container.SharesDir) {
+		if filetree.Within(m.Source, container.SharesDir) {
 			return "", fmt.Errorf("%s is inside the share at %s, whose other clients could redirect the mount", name, m.Destination)
 		}
 		source, rest = m.Source, strings.TrimPrefix(name, m.Destination)

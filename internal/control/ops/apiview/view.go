@@ -204,20 +204,3 @@ func closedPorts(st *catalog.State, m *argonv1.Machine) []string {
 	}
 	return w
 }
-
-// CountWorkloads fills in the numbers of machines and app instances.
-func CountWorkloads(res *argonv1.StatusResponse, st *catalog.State) {
-	for m := range st.Machines.Values() {
-		if record.ServesShare(m.GetSpec()) {
-			continue
-		}
-		total, running := &res.MachinesTotal, &res.MachinesRunning
-		if record.IsContainer(m) {
-			total, running = &res.InstancesTotal, &res.InstancesRunning
-		}
-		*total++
-		if record.HasGuest(m) && placement.Alive(st, m.GetStatus().GetServerId()) {
-			*running++
-		}
-	}
-}

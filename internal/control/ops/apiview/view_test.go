@@ -158,15 +158,3 @@ func TestCatalogWarnings(t *testing.T) {
 		}
 	}
 }
-
-func TestSharesAreNotCountedAsApps(t *testing.T) {
-	st, res := catalog.NewState(), &argonv1.StatusResponse{}
-	for id, c := range map[string]*argonv1.Container{
-		"app": {}, "share": {Export: &argonv1.ShareExport{}}, "mount": {ServerMount: &argonv1.ServerMount{}},
-	} {
-		st.Machines.Put(id, &argonv1.Machine{Kind: record.KindContainer, Spec: &argonv1.MachineSpec{Container: c}})
-	}
-	if CountWorkloads(res, st); res.GetInstancesTotal() != 1 || res.GetMachinesTotal() != 0 {
-		t.Errorf("counted %v, want one instance", res)
-	}
-}

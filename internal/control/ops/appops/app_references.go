@@ -66,7 +66,7 @@ func checkUnreferenced(st *catalog.State, m *argonv1.Machine) error {
 	selects := func(p *argonv1.FirewallPeer) bool { return p.GetMachineId() == id }
 	for _, nic := range m.GetSpec().GetNetworks() {
 		for r := range st.RulesFor(nic.GetNetworkId()) {
-			if slices.ContainsFunc(slices.Concat(record.Sides(r.GetSpec())), selects) {
+			if slices.ContainsFunc(record.Peers(r.GetSpec()), selects) {
 				return ops.Errorf(ops.ReasonInUse, "%s is used by %s: remove the rule, or select the app by a label",
 					is, ops.Describe(st, "firewall rule", r))
 			}

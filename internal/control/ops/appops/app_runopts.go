@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/host/signals"
 )
@@ -123,7 +124,7 @@ func checkShareIsolation(s *argonv1.MachineSpec) error {
 
 // isUnderAny reports whether a path is one of the directories or is inside one of them.
 func isUnderAny(name string, dirs ...string) bool {
-	return slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(path.Clean(name)+"/", dir+"/") })
+	return slices.ContainsFunc(dirs, func(dir string) bool { return filetree.Within(name, dir) })
 }
 
 // checkMountTargets rejects volumes, secrets and tmpfs mounts that collide with each other or with

@@ -210,7 +210,7 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 	for _, s := range ops.SortedRecords(&st.Servers) {
 		res.Servers = append(res.Servers, apiview.Server(st, s))
 	}
-	apiview.CountWorkloads(res, st)
+	ops.CountWorkloads(res, st, st.Machines.Values())
 	res.Shutdown = clustershutdown.Progress(st)
 	res.Stores = ops.SortedRecords(&st.Stores)
 	res.VolumesTotal = uint32(st.Volumes.Len())
