@@ -131,6 +131,8 @@ type Health struct {
 
 // Mount describes where a disk is mounted in a container.
 type Mount struct {
+	// Disk is the index of the disk. Several mounts can have the same disk.
+	Disk     int
 	Path     string
 	ReadOnly bool
 	// FileSystem is used to format an empty disk: ext4 or xfs. The default is ext4.

@@ -3071,7 +3071,10 @@ type Mount struct {
 	// See AppVolume.no_copy.
 	NoCopy bool `protobuf:"varint,4,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"`
 	// See AppVolume.sub_path.
-	SubPath       string `protobuf:"bytes,5,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"`
+	SubPath string `protobuf:"bytes,5,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"`
+	// For an additional mount of a volume: the volume's index in MachineSpec.volume_ids. Such mounts follow
+	// the first mounts of all volumes.
+	VolumeIndex   *uint32 `protobuf:"varint,6,opt,name=volume_index,json=volumeIndex,proto3,oneof" json:"volume_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3139,6 +3142,13 @@ func (x *Mount) GetSubPath() string {
 		return x.SubPath
 	}
 	return ""
+}
+
+func (x *Mount) GetVolumeIndex() uint32 {
+	if x != nil && x.VolumeIndex != nil {
+		return *x.VolumeIndex
+	}
+	return 0
 }
 
 // HealthCheck is a probe that runs periodically against an instance.
@@ -5283,14 +5293,16 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x03gid\x18\v \x01(\rH\x01R\x03gid\x88\x01\x01\x12\x12\n" +
 	"\x04mode\x18\f \x01(\tR\x04modeB\x06\n" +
 	"\x04_uidB\x06\n" +
-	"\x04_gid\"\x8d\x01\n" +
+	"\x04_gid\"\xc6\x01\n" +
 	"\x05Mount\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\x1f\n" +
 	"\vfile_system\x18\x03 \x01(\tR\n" +
 	"fileSystem\x12\x17\n" +
 	"\ano_copy\x18\x04 \x01(\bR\x06noCopy\x12\x19\n" +
-	"\bsub_path\x18\x05 \x01(\tR\asubPath\"\x99\x03\n" +
+	"\bsub_path\x18\x05 \x01(\tR\asubPath\x12&\n" +
+	"\fvolume_index\x18\x06 \x01(\rH\x00R\vvolumeIndex\x88\x01\x01B\x0f\n" +
+	"\r_volume_index\"\x99\x03\n" +
 	"\vHealthCheck\x12\x1b\n" +
 	"\thttp_path\x18\x01 \x01(\tR\bhttpPath\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x18\n" +
@@ -5772,6 +5784,7 @@ func file_argon_v1_machine_proto_init() {
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_server_proto_init()
 	file_argon_v1_machine_proto_msgTypes[15].OneofWrappers = []any{}
+	file_argon_v1_machine_proto_msgTypes[16].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

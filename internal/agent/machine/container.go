@@ -26,8 +26,14 @@ func containerOf(st *catalog.State, m *argonv1.Machine) *hypervisor.Container {
 		LayerBytes: int64(c.GetWritableLayerBytes()), PidsLimit: c.GetPidsLimit(), StopSignal: c.GetStopSignal(), Options: runOptionsOf(c),
 	}
 	is.Health = healthOf(st, m)
-	for _, at := range c.GetMounts() {
-		is.Mounts = append(is.Mounts, hypervisor.Mount{Path: at.GetPath(), ReadOnly: at.GetReadOnly(), FileSystem: at.GetFileSystem(), NoCopy: at.GetNoCopy(), SubPath: at.GetSubPath()})
+	for disk, at := range c.GetMounts() {
+		if at.VolumeIndex != nil {
+			disk = int(at.GetVolumeIndex())
+		}
+		is.Mounts = append(is.Mounts, hypervisor.Mount{
+			Disk: disk, Path: at.GetPath(), ReadOnly: at.GetReadOnly(), FileSystem: at.GetFileSystem(),
+			NoCopy: at.GetNoCopy(), SubPath: at.GetSubPath(),
+		})
 	}
 	return is
 }

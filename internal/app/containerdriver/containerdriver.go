@@ -193,9 +193,9 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 	for port, socket := range service.Ports {
 		is.Relays = append(is.Relays, container.Relay{Port: port, Socket: filepath.Join(service.Dir, socket)})
 	}
-	for i, d := range s.Disks {
-		if i < len(s.Container.Mounts) {
-			m := s.Container.Mounts[i]
+	for _, m := range s.Container.Mounts {
+		if m.Disk < len(s.Disks) {
+			d := s.Disks[m.Disk]
 			is.Mounts = append(is.Mounts, container.Mount{Source: d.Socket, Target: m.Path, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, NoCopy: m.NoCopy, SubPath: m.SubPath})
 		}
 	}

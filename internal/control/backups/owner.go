@@ -89,7 +89,7 @@ func MountedNames(st *catalog.State, g *argonv1.App) (names []string) {
 		}
 	}
 	slices.Sort(names)
-	return names
+	return slices.Compact(names)
 }
 
 // mountedVolumes returns the volumes that match one mount of an app. It includes those of instances that

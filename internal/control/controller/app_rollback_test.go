@@ -263,3 +263,23 @@ func TestCrashLoopPausesUpdate(t *testing.T) {
 		t.Errorf("want a complete update and a crash loop, got %v", g)
 	}
 }
+
+func TestVolumeMountedTwice(t *testing.T) {
+	g := webApp()
+	g.Spec = specWith(t, `instances: 1 volumes [{name: "v" path: "/a"}, {name: "v" path: "/b"},
+		{name: "w" path: "/c"}]`)
+	r := newAppCluster(t, g, "a", "b")
+	r.settle()
+	m := catalog.Named(&r.Machines, "web-1")
+	want := specWith(t, `template {container {mounts [{path: "/a"}, {path: "/c"}, {path: "/b" volume_index: 0}]}}`)
+	if !proto.Equal(m.GetSpec().GetContainer(), want.GetTemplate().GetContainer()) ||
+		len(m.GetSpec().GetVolumeIds()) != 2 || apps.LacksVolumes(m) {
+		t.Errorf("got instance %v", m)
+	}
+	for size, valid := range map[uint64]bool{0: true, gib: false} {
+		g.Spec.Volumes[1].SizeBytes = size
+		if err := appops.Validate(r.State, g); (err == nil) != valid {
+			t.Errorf("second mount with size %d: %v", size, err)
+		}
+	}
+}

@@ -25,7 +25,7 @@ import (
 func (p *Planner) provisionVolumes(g *argonv1.App, m *argonv1.Machine) (Action, error) {
 	var a Action
 	place := apps.Slot{Number: m.GetInstanceOf().GetNumber(), ServerID: m.GetInstanceOf().GetServerId()}
-	for _, want := range g.GetSpec().GetVolumes() {
+	for _, want := range apps.DistinctVolumes(g.GetSpec().GetVolumes()) {
 		name := apps.VolumeName(want, place.Number)
 		if old := catalog.NamedIn(&p.st.Volumes, g.GetMeta().GetProject(), name); old != nil {
 			if !uses(m, old) {
@@ -125,7 +125,7 @@ func (p *Planner) putInstance(a Action, m *argonv1.Machine, what string, events 
 // growVolumes requests the growth of each of an instance's volumes that is smaller than the app's
 // spec requires.
 func (p *Planner) growVolumes(g *argonv1.App, m *argonv1.Machine) {
-	for _, want := range g.GetSpec().GetVolumes() {
+	for _, want := range apps.DistinctVolumes(g.GetSpec().GetVolumes()) {
 		size := want.GetSizeBytes()
 		v := catalog.NamedIn(&p.st.Volumes, g.GetMeta().GetProject(), apps.VolumeName(want, m.GetInstanceOf().GetNumber()))
 		if v == nil || !uses(m, v) || v.GetRemoving() || max(v.GetSizeBytes(), v.GetDesiredSizeBytes()) >= size {

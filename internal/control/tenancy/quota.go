@@ -135,7 +135,7 @@ func (u *Usage) addApp(st *catalog.State, g *argonv1.App, total, concurrent uint
 		}
 	}
 	u.addStorage(template.GetContainer().GetWritableLayerBytes(), concurrent)
-	for _, want := range g.GetSpec().GetVolumes() {
+	for _, want := range apps.DistinctVolumes(g.GetSpec().GetVolumes()) {
 		for n := range uint32(min(total, apps.MaxInstances)) {
 			v := catalog.NamedIn(&st.Volumes, st.Project(), apps.VolumeName(want, n+1))
 			if has := max(v.GetSizeBytes(), v.GetDesiredSizeBytes()); v == nil {

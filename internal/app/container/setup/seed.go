@@ -12,11 +12,16 @@ import (
 
 // initVolume prepares a newly formatted volume, which is writable even if the mount is read-only.
 // The container's user owns the volume unless the image has a directory at the mount target.
-func (k *creator) initVolume(dir string, m container.Mount) error {
+func (k *creator) initVolume(dir string, uses []container.Mount) error {
 	if err := os.Chown(dir, int(k.user.UID), int(k.user.GID)); err != nil {
 		return err
 	}
-	return k.seed(dir, m)
+	for _, m := range uses {
+		if err := k.seed(dir, m); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // openVolume returns the directory of a mounted volume that the container sees.

@@ -27,6 +27,8 @@ type mounts struct {
 	// shares holds the mounts of shares. They stay mounted until the shim's mount namespace is released.
 	shares []container.Mount
 	disks  []*disk.Disk
+	// roots maps the source of each disk to the mount point of its file system.
+	roots map[string]string
 	cephClients
 }
 
@@ -51,7 +53,7 @@ func (k *creator) prepareVolumes() (err error) {
 // placeMounts mounts the container's directories and volumes at staging paths from which runc can
 // bind them. It blocks until the volumes are being served.
 func (k *creator) placeMounts(ns *os.File) (*mounts, error) {
-	all := &mounts{}
+	all := &mounts{roots: map[string]string{}}
 	if k.spec.FileServer {
 		ns = nil // a share stores the user IDs of its clients, which can exceed the mapped range
 	}
@@ -79,12 +81,9 @@ func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) 
 		if k.spec.FileServer { // A file server runs as the host's root user. NFS clients resolve symlinks themselves.
 			flags = unix.MOUNT_ATTR_NOSYMFOLLOW
 		}
-		source = at + ".disk"
-		d, err := k.mountVolume(m, source)
-		if err != nil {
+		if source, err = k.mountVolume(all, m, at+".disk"); err != nil {
 			return err
 		}
-		all.disks = append(all.disks, d)
 		dir, err := k.openVolume(source, m)
 		if err != nil {
 			return err
@@ -110,12 +109,24 @@ func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) 
 	return err
 }
 
-func (k *creator) mountVolume(m container.Mount, at string) (*disk.Disk, error) {
-	return disk.Mount(disk.Options{
+// mountVolume returns the root of a volume's file system. The first call for a volume mounts the file system
+// at the given path, because a second mount through another block device would corrupt it.
+func (k *creator) mountVolume(all *mounts, m container.Mount, at string) (root string, err error) {
+	if root, ok := all.roots[m.Source]; ok {
+		return root, nil
+	}
+	uses := slices.DeleteFunc(slices.Clone(k.spec.Mounts), func(o container.Mount) bool { return o.Source != m.Source })
+	writable := slices.ContainsFunc(uses, func(use container.Mount) bool { return !use.ReadOnly })
+	d, err := disk.Mount(disk.Options{
 		Source: m.Source, Serve: append([]string{"/proc/self/exe"}, k.serve...), Devices: k.devices, IOGroup: k.ioGroup,
-		At: at, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, SyncMetadata: k.spec.FileServer, Log: k.log,
-		OnFormat: func(dir string) error { return k.initVolume(dir, m) },
+		At: at, ReadOnly: !writable, FileSystem: m.FileSystem, SyncMetadata: k.spec.FileServer, Log: k.log,
+		OnFormat: func(dir string) error { return k.initVolume(dir, uses) },
 	})
+	if err != nil {
+		return "", err
+	}
+	all.disks, all.roots[m.Source] = append(all.disks, d), at
+	return at, nil
 }
 
 // devices returns the block devices of the volumes, for a file server. Ganesha puts a file system ID

@@ -227,7 +227,7 @@ func checkAppVolumes(_ *catalog.State, g *argonv1.App) error {
 // controller reports the conflicts of other instances.
 func checkVolumesAvailable(st *catalog.State, g *argonv1.App) error {
 	is := ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
-	for _, v := range g.GetSpec().GetVolumes() {
+	for _, v := range apps.DistinctVolumes(g.GetSpec().GetVolumes()) {
 		if err := checkNotReserved(st, g, apps.VolumeName(v, 1)); err != nil {
 			return err
 		}

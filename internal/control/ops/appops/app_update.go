@@ -2,7 +2,6 @@ package appops
 
 import (
 	"cmp"
-	"slices"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -37,8 +36,8 @@ func checkUpdatePolicy(_ *catalog.State, g *argonv1.App) error {
 // checkVolumeChanges rejects a spec that changes an immutable property of an existing volume. An
 // app update can only grow a volume and change its replica count.
 func checkVolumeChanges(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec) error {
-	for _, want := range spec.GetVolumes() {
-		i := slices.IndexFunc(g.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool { return v.GetName() == want.GetName() })
+	for _, want := range apps.DistinctVolumes(spec.GetVolumes()) {
+		i := apps.IndexOfVolume(g.GetSpec().GetVolumes(), want)
 		if i < 0 {
 			continue
 		}

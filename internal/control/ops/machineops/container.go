@@ -40,8 +40,9 @@ func CheckMounts(is ops.Resource, volumes []*argonv1.AppVolume) error {
 			return ops.Invalidf("%s: volume %s: mount path %q contains a colon: remove options such as :ro and :rw, and set readOnly for a read-only mount", is, v.GetName(), v.GetPath())
 		case !validSubPath(v.GetSubPath()):
 			return ops.Invalidf("%s: volume %s: invalid sub-path %.60q (want a relative path inside the volume, at most %d bytes)", is, v.GetName(), v.GetSubPath(), maxSubPath)
-		case seen[v.GetName()]:
-			return ops.Invalidf("%s: duplicate volume %s", is, v.GetName())
+		case changesSettings(volumes[apps.IndexOfVolume(volumes, v)], v):
+			return ops.Invalidf("%s: duplicate volume %s has different settings: specify them only in its first mount",
+				is, v.GetName())
 		case seen[at]:
 			return ops.Invalidf("%s: volume %s: duplicate mount path %s: choose another path, or unmount the other volume with --remove-volume %[3]s", is, v.GetName(), at)
 		case v.GetSizeBytes()%ops.MiB != 0 || v.GetSizeBytes() > volume.MaxSize:
@@ -51,7 +52,7 @@ func CheckMounts(is ops.Resource, volumes []*argonv1.AppVolume) error {
 		case !slices.Contains([]string{"", "ext4", "xfs"}, v.GetFileSystem()):
 			return ops.Invalidf("%s: volume %s: unsupported file system %q (want ext4 or xfs)", is, v.GetName(), v.GetFileSystem())
 		default:
-			seen[at], seen[v.GetName()], v.Path = true, true, at
+			seen[at], v.Path = true, at
 		}
 	}
 	return nil
@@ -159,4 +160,12 @@ func guardNamed[U interface{ GetName() string }](txn *catalog.Txn, uses []U, fin
 			held[use.GetName()] = true
 		}
 	}
+}
+
+// changesSettings reports whether a later mount of a volume adds to or contradicts the first mount's settings.
+func changesSettings(first, later *argonv1.AppVolume) bool {
+	merged, settings := proto.CloneOf(first), proto.CloneOf(later)
+	settings.Path, settings.SubPath, settings.ReadOnly, settings.NoCopy = "", "", false, false
+	proto.Merge(merged, settings)
+	return first != later && !proto.Equal(merged, first)
 }

@@ -31,6 +31,8 @@ func planMachineApp(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv
 			Suggest(ops.Remedy(ops.ActionRunAppImage, "machine", ""))
 	case len(m.GetSpec().GetVolumeIds()) > 0:
 		return ops.Invalidf("%s: volumes of a machine that runs an app must be specified with mount paths", is)
+	case len(apps.DistinctVolumes(req.GetVolumes())) < len(req.GetVolumes()):
+		return ops.Invalidf("%s: duplicate volume: a machine can mount each volume only once", is)
 	case m.GetSpec().GetCloudInit() != nil:
 		return ops.Invalidf("%s: a machine that runs an app does not support cloud-init", is)
 	}

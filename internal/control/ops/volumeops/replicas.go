@@ -3,7 +3,6 @@ package volumeops
 import (
 	"cmp"
 	"fmt"
-	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -97,8 +96,8 @@ func SetMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine,
 // unrelated update therefore does not undo `argon volume set`.
 func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App) error {
 	changed := Drafts{}
-	for _, want := range next.GetSpec().GetVolumes() {
-		i := slices.IndexFunc(old.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool { return v.GetName() == want.GetName() })
+	for _, want := range apps.DistinctVolumes(next.GetSpec().GetVolumes()) {
+		i := apps.IndexOfVolume(old.GetSpec().GetVolumes(), want)
 		if i < 0 || want.GetReplicas() == 0 || want.GetReplicas() == old.GetSpec().GetVolumes()[i].GetReplicas() {
 			continue
 		}

@@ -196,8 +196,8 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 	if err := checkClaims(st, g, m); err != nil {
 		return err
 	}
-	m.Spec.VolumeIds, m.Spec.Container.Mounts = nil, nil
-	for _, v := range g.GetSpec().GetVolumes() {
+	m.Spec.VolumeIds, m.Spec.Container.Mounts = nil, instanceMounts(g.GetSpec().GetVolumes())
+	for _, v := range DistinctVolumes(g.GetSpec().GetVolumes()) {
 		name := VolumeName(v, number)
 		volume := catalog.NamedIn(&st.Volumes, g.GetMeta().GetProject(), name)
 		if volume == nil {
@@ -217,7 +217,6 @@ func ApplySpec(st *catalog.State, g *argonv1.App, m *argonv1.Machine) error {
 			}
 		}
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, volume.GetMeta().GetId())
-		m.Spec.Container.Mounts = append(m.Spec.Container.Mounts, MountOf(v))
 	}
 	if machines.HasLocalVolume(st, m) {
 		m.Spec.OnFailure = cmp.Or(m.GetSpec().GetOnFailure(), argonv1.FailoverPolicy_FAILOVER_POLICY_STAY)

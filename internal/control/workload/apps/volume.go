@@ -65,7 +65,39 @@ func ReleaseVolumes(st *catalog.State, m *argonv1.Machine) (released []*argonv1.
 // LacksVolumes reports whether an instance has released a volume. Such an instance must not start
 // until ApplySpec has restored its volumes.
 func LacksVolumes(m *argonv1.Machine) bool {
-	return len(m.GetSpec().GetVolumeIds()) < len(m.GetSpec().GetContainer().GetMounts())
+	held, mounts := len(m.GetSpec().GetVolumeIds()), m.GetSpec().GetContainer().GetMounts()
+	return held < len(mounts) && mounts[held].VolumeIndex == nil
+}
+
+// DistinctVolumes returns the first mount of each volume. That mount has the volume's settings.
+func DistinctVolumes(mounts []*argonv1.AppVolume) (first []*argonv1.AppVolume) {
+	for _, v := range mounts {
+		if IndexOfVolume(first, v) < 0 {
+			first = append(first, v)
+		}
+	}
+	return first
+}
+
+// IndexOfVolume returns the index of the first mount of the same volume as v, or -1.
+func IndexOfVolume(mounts []*argonv1.AppVolume, v *argonv1.AppVolume) int {
+	return slices.IndexFunc(mounts, func(other *argonv1.AppVolume) bool { return other.GetName() == v.GetName() })
+}
+
+// instanceMounts returns the mounts in the order that Mount.volume_index describes.
+func instanceMounts(mounts []*argonv1.AppVolume) []*argonv1.Mount {
+	var first, additional []*argonv1.Mount
+	volumes := DistinctVolumes(mounts)
+	for _, v := range mounts {
+		m := MountOf(v)
+		if i := IndexOfVolume(volumes, v); i < len(first) {
+			m.VolumeIndex = new(uint32(i))
+			additional = append(additional, m)
+		} else {
+			first = append(first, m)
+		}
+	}
+	return append(first, additional...)
 }
 
 // checkAvailable returns an error if an instance of g must not start to use an existing volume.
