@@ -68,7 +68,8 @@ func (a *applyTester) applyTwice(text string) error {
 		return err
 	}
 	sess := &session.Session{Out: io.Discard, Err: io.Discard}
-	if err := applycmd.Execute(ctx, sess, a.client, req.GetFiles(), plan, cliflag.Wait{NoWait: true}); err != nil {
+	wait, noPruning := cliflag.Wait{NoWait: true}, func() error { return nil }
+	if err := applycmd.Execute(ctx, sess, a.client, req.GetFiles(), plan, wait, noPruning); err != nil {
 		return err
 	}
 	if again, err := a.client.Resources.PlanApply(ctx, req); err != nil || len(again.GetSteps()) > 0 {

@@ -1,12 +1,15 @@
 package cli
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // shopProject returns a Compose project whose service "web" has the given keys.
@@ -125,4 +128,33 @@ func TestSecretChangeAwaitsUpdates(t *testing.T) {
 	const timedOut = "app shop-web: 0 of 1 instances running"
 	a.expect("b", "secret set shop-motd-config --timeout 1ns", 1, timedOut)
 	a.expect("{kind: secret, name: shop-motd-config, value: abcd}", "apply -f - --timeout 1ns", 1, timedOut)
+}
+
+func TestComposeHandsOverPortsAndVolumes(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	const ports = "{name: p, services: {a: {image: app, ports: ['%d:9']}, b: {image: app, ports: ['%d:9']}}}"
+	a.expect(fmt.Sprintf(ports, 8, 9), applyStdin, 0, "app p-a: create")
+	a.expect(fmt.Sprintf(ports, 9, 9), applyStdin, 1, "already published")
+	a.expect(fmt.Sprintf(ports, 9, 8), applyStdin, 0, "app p-a: change")
+	a.expect(fmt.Sprintf(ports, 9, 8), applyStdin, 0, "nothing to change")
+
+	const project = "{name: v, volumes: {data: {}}, services: {%s}}"
+	const mounts = "image: app, volumes: [data:/a, data:/b]"
+	a.expect(fmt.Sprintf(project, "web: {"+mounts+"}"), applyStdin, 0, "app v-web: create")
+	web := catalog.Named(&a.state().Apps, "v-web")
+	instance := &argonv1.Machine{
+		Meta: a.state().NewMeta("v-web-1"), InstanceOf: &argonv1.InstanceOf{AppId: web.GetMeta().GetId(), Number: 1},
+	}
+	a.must(apps.ApplySpec(a.state(), web, instance))
+	a.must(a.parts.Store.Machines.Create(t.Context(), instance))
+
+	renamed := fmt.Sprintf(project, "www: {"+mounts+"}")
+	a.expect(renamed, applyStdin, 1, "no longer in the Compose file")
+	a.expect(renamed, applyStdin+" --prune --dry-run", 0, "app v-web: remove")
+
+	const awaits = ", depends_on: {init: {condition: service_completed_successfully}}"
+	withJob := fmt.Sprintf(project, "init: {"+mounts+"}, web: {"+mounts+awaits+"}")
+	a.expect(withJob, applyStdin, 0, "app v-init: create")
+	a.expect(withJob, applyStdin, 0, "nothing to change")
 }

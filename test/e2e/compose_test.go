@@ -128,3 +128,32 @@ func TestWebCompose(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true})
 	runPlaywright(c, "compose", "ARGON_TEST_COMPOSE="+composeProject(t, c))
 }
+
+// TestComposeHandover swaps two ports, adds an init job and renames a service. The service mounts its volume twice.
+func TestComposeHandover(t *testing.T) {
+	t.Parallel()
+	c := clusters.Get(t, harness.Namespaces)
+	s, dir := c.S(1), composeProject(t, c)
+	const (
+		common = "image: 'busybox:test', stop_grace_period: 1s, "
+		sleep  = common + "command: [/bin/sh, -c, 'sleep 1d'], "
+		db     = sleep + "volumes: ['data:/ro:ro', 'data:/rw'], "
+		job    = "init: {" + common + "volumes: [data:/d], command: [/bin/sh, -c, 'echo init >>/d/log']}, "
+		awaits = "depends_on: {init: {condition: service_completed_successfully}}, "
+	)
+	for _, step := range []struct{ name, services, port, want string }{
+		{"a", "a: {" + db + "ports: ['8080:80']}", "8081", "a"},
+		{"a", job + "a: {" + db + awaits + "ports: ['8081:80']}", "8080", "a init a"},
+		{"b", "b: {" + db + "ports: ['8081:80']}", "8080", "a init a b"},
+	} {
+		text := "{name: shop, x-argon: {volume_size: 64MiB}, volumes: {data: {}}, services: {" + step.services +
+			", web: {" + sleep + "ports: ['" + step.port + ":80']}}}"
+		must(t, os.WriteFile(filepath.Join(dir, "compose.yaml"), []byte(text), 0o600))
+		c.Argon(s, "apply", "-f", dir, "--prune", "--force", "--yes")
+		script := "echo " + step.name + " >>/rw/log; (echo wrong >>/ro/log) 2>/dev/null; cat /ro/log"
+		log := c.Argon(s, "app", "exec", "shop-"+step.name, "--", "/bin/sh", "-c", script)
+		if got := strings.Join(strings.Fields(log), " "); got != step.want {
+			t.Fatalf("the volume has %q, want %q", got, step.want)
+		}
+	}
+}

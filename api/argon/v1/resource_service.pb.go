@@ -415,7 +415,9 @@ type PruneStep struct {
 	// The workload is running, so its removal needs PruneRequest.force.
 	Running bool `protobuf:"varint,3,opt,name=running,proto3" json:"running,omitempty"`
 	// The volumes that are destroyed together with a machine.
-	Volumes       []string `protobuf:"bytes,4,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Volumes []string `protobuf:"bytes,4,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// The app has a port or a volume that a step needs, so the app must be removed before the steps run.
+	BeforeSteps   bool `protobuf:"varint,5,opt,name=before_steps,json=beforeSteps,proto3" json:"before_steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -476,6 +478,13 @@ func (x *PruneStep) GetVolumes() []string {
 		return x.Volumes
 	}
 	return nil
+}
+
+func (x *PruneStep) GetBeforeSteps() bool {
+	if x != nil {
+		return x.BeforeSteps
+	}
+	return false
 }
 
 type PlanApplyRequest struct {
@@ -1405,12 +1414,13 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\x06format\x18\x02 \x01(\tR\x06format\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1a\n" +
 	"\bmanifest\x18\x04 \x01(\tR\bmanifest\x12(\n" +
-	"\x04pull\x18\x05 \x01(\x0e2\x14.argon.v1.PullPolicyR\x04pull\"\x8e\x01\n" +
+	"\x04pull\x18\x05 \x01(\x0e2\x14.argon.v1.PullPolicyR\x04pull\"\xb1\x01\n" +
 	"\tPruneStep\x121\n" +
 	"\bresource\x18\x01 \x01(\v2\x15.argon.v1.ResourceRefR\bresource\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x18\n" +
 	"\arunning\x18\x03 \x01(\bR\arunning\x12\x18\n" +
-	"\avolumes\x18\x04 \x03(\tR\avolumes\"\xb7\x02\n" +
+	"\avolumes\x18\x04 \x03(\tR\avolumes\x12!\n" +
+	"\fbefore_steps\x18\x05 \x01(\bR\vbeforeSteps\"\xb7\x02\n" +
 	"\x10PlanApplyRequest\x12,\n" +
 	"\x05files\x18\x01 \x03(\v2\x16.argon.v1.ManifestFileR\x05files\x12T\n" +
 	"\x0eprune_selector\x18\x02 \x03(\v2-.argon.v1.PlanApplyRequest.PruneSelectorEntryR\rpruneSelector\x12\x16\n" +

@@ -73,10 +73,19 @@ data. Deletion protection is respected. For a Compose project, --prune without
 		if err := confirmRemovals(ctx, sess, plan.GetRemovals(), force, yes); err != nil {
 			return err
 		}
-		if err := Execute(ctx, sess, c, req.GetFiles(), plan, wait); err != nil {
+		var early, late []*argonv1.PruneStep
+		for _, r := range plan.GetRemovals() {
+			if r.GetBeforeSteps() {
+				early = append(early, r)
+			} else {
+				late = append(late, r)
+			}
+		}
+		pruneEarly := func() error { return prune(ctx, sess, c, req, early, force, yes) }
+		if err := Execute(ctx, sess, c, req.GetFiles(), plan, wait, pruneEarly); err != nil {
 			return err
 		}
-		return prune(ctx, sess, c, req, plan.GetRemovals(), force, yes)
+		return prune(ctx, sess, c, req, late, force, yes)
 	})
 	return cmd
 }

@@ -21,11 +21,17 @@ import (
 
 // Execute carries out the changes that `argon apply` has planned. It imports the images, runs the
 // plan's steps, and waits for the apps and machines. Steps that are marked as deferred run last,
-// because they may refer to app instances. Execute removes no resources.
-func Execute(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, plan *argonv1.PlanApplyResponse, wait cliflag.Wait) error {
+// because they may refer to app instances. Execute calls beforeSteps once the images are ready.
+func Execute(
+	ctx context.Context, sess *session.Session, c *client.Client,
+	files []*argonv1.ManifestFile, plan *argonv1.PlanApplyResponse, wait cliflag.Wait, beforeSteps func() error,
+) error {
 	var first, deferred []*argonv1.ApplyStep
 	steps, err := prepareImages(ctx, sess, c, files, plan.GetSteps())
 	if err != nil {
+		return err
+	}
+	if err := beforeSteps(); err != nil {
 		return err
 	}
 	for _, s := range steps {

@@ -2,9 +2,9 @@ package apply
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -30,10 +30,18 @@ func (d *Document) isComposeService() bool {
 
 // explainComposeConflict corrects the advice for a port or a volume that belongs to a former service.
 // The service has usually been renamed, and another volume would start it without its data.
-func (p *State) explainComposeConflict(desired []*Document, err error) error {
-	for _, orphan := range p.composeOrphans(desired) {
-		if conflict, _, ok := strings.Cut(err.Error(), " "+orphan.String()+": choose another"); ok {
-			return ops.Errorf(ops.ReasonInUse, "%s %s, which is no longer in the Compose file: remove that app first, which keeps its volumes", conflict, orphan)
+func explainComposeConflict(st *catalog.State, orphans []ops.Resource, steps []Step, err error) error {
+	var conflict *ops.Error
+	if !errors.As(err, &conflict) || conflict.Detail.GetReason() != ops.ReasonInUse {
+		return err
+	}
+	failed := slices.DeleteFunc(slices.Clone(steps), func(s Step) bool { return s.Name != conflict.Detail.GetName() })
+	for _, orphan := range orphans {
+		if blocksSteps(st, orphan, failed) {
+			return ops.Errorf(ops.ReasonInUse,
+				"%s needs a port or a volume of %s, which is no longer in the Compose file: "+
+					"apply with pruning or remove that app first; both keep its volumes",
+				resource(catalog.KindApp, conflict.Detail.GetName()), orphan)
 		}
 	}
 	return err

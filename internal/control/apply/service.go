@@ -164,8 +164,13 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 	if err != nil {
 		return nil, invalid(err)
 	}
-	if err := c.dryRun(ctx, now, steps); err != nil {
-		return nil, now.explainComposeConflict(desired, err)
+	removals, kept, err := now.planPrune(desired, scope)
+	if err != nil {
+		return nil, err
+	}
+	st := assumeHandovers(removeBlockers(c.Parts.CachedState(ctx), steps, removals), steps)
+	if err := c.dryRun(ctx, st, now, steps); err != nil {
+		return nil, explainComposeConflict(st, now.composeOrphans(desired), steps, err)
 	}
 	res := &argonv1.PlanApplyResponse{Warnings: slices.Concat(stale, unnamed, now.ignoredFields(desired))}
 	for _, d := range desired {
@@ -175,10 +180,6 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 	}
 	for _, s := range steps {
 		res.Steps = append(res.Steps, now.describe(s))
-	}
-	removals, kept, err := now.planPrune(desired, scope)
-	if err != nil {
-		return nil, err
 	}
 	res.Removals, res.Warnings = removals, append(res.Warnings, kept...)
 	if len(scope.selector) == 0 {
@@ -263,6 +264,9 @@ func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream op
 	now.dropBridgedAliases(desired)
 	steps, err := now.approvedSteps(desired, req.GetSteps())
 	if err != nil {
+		return err
+	}
+	if err := c.handOver(ctx, now, steps); err != nil {
 		return err
 	}
 	for _, deferred := range []bool{false, true} {

@@ -46,8 +46,7 @@ func (p *State) checkDocument(d *Document) error {
 
 // dryRun validates the steps for networks and apps against the state that the earlier steps would
 // leave. It ends without an error at the first step whose effect on later steps it cannot predict.
-func (c Service) dryRun(ctx context.Context, now *State, steps []Step) error {
-	st, err := c.Parts.CurrentState(ctx)
+func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, steps []Step) (err error) {
 	for i := 0; i < len(steps) && err == nil; i++ {
 		switch s := steps[i]; request := proto.Clone(s.desired).(type) {
 		case *argonv1.CreateVolumeRequest, *argonv1.CreateShareRequest, *argonv1.SetRegistryRequest:

@@ -1,0 +1,149 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/workload"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// This file passes ports and volumes from one app to another within a plan.
+
+// appSpec returns the desired spec of a step's app, or nil for another kind.
+func (s Step) appSpec() *argonv1.AppSpec {
+	app, _ := s.desired.(*argonv1.CreateAppRequest)
+	return app.GetSpec()
+}
+
+// takesPort reports whether the step of another app publishes one of g's ports.
+func takesPort(steps []Step, g *argonv1.App, port *argonv1.PublishedPort) bool {
+	return slices.ContainsFunc(steps, func(s Step) bool {
+		return s.Name != g.GetMeta().GetName() && workload.Publishes(s.appSpec().GetTemplate(), port)
+	})
+}
+
+// mountsVolumeOf reports whether a step's app mounts a volume that g reserves.
+func (s Step) mountsVolumeOf(st *catalog.State, g *argonv1.App) bool {
+	return slices.ContainsFunc(s.appSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
+		return apps.Reserves(st, g, apps.VolumeName(v, 1))
+	})
+}
+
+// blocksSteps reports whether a resource without a document is an app whose port or volume a step needs.
+func blocksSteps(st *catalog.State, r ops.Resource, steps []Step) bool {
+	g := catalog.Named(&st.Apps, r.Name)
+	if r.Kind != catalog.KindApp || g == nil {
+		return false
+	}
+	taken := func(port *argonv1.PublishedPort) bool { return takesPort(steps, g, port) }
+	return slices.ContainsFunc(g.GetSpec().GetTemplate().GetPorts(), taken) ||
+		slices.ContainsFunc(steps, func(s Step) bool { return s.mountsVolumeOf(st, g) })
+}
+
+// removeBlockers marks the removals that must precede the steps, and returns the state after those removals.
+func removeBlockers(st *catalog.State, steps []Step, removals []*argonv1.PruneStep) *catalog.State {
+	next := st.Clone()
+	for _, r := range removals {
+		r.BeforeSteps = blocksSteps(st, keyOf(r.GetResource()), steps)
+		if !r.GetBeforeSteps() {
+			continue
+		}
+		id := catalog.Named(&st.Apps, r.GetResource().GetName()).GetMeta().GetId()
+		next.Apps.Delete(id)
+		for m := range st.InstancesOf(id) {
+			next.Machines.Delete(m.GetMeta().GetId())
+		}
+	}
+	return next
+}
+
+// interimApp returns a step's app with the part of its update that other steps depend on, or nil if there is
+// no such part. The app releases the ports that move to other apps, and awaits the new jobs that need its volumes.
+func interimApp(st *catalog.State, s Step, steps []Step) *argonv1.App {
+	old := catalog.Named(&st.Apps, s.Name)
+	if old == nil || s.appSpec() == nil {
+		return nil
+	}
+	g := proto.CloneOf(old)
+	g.Spec.Template.Ports = slices.DeleteFunc(g.Spec.Template.Ports, func(port *argonv1.PublishedPort) bool {
+		return !workload.Publishes(s.appSpec().GetTemplate(), port) && takesPort(steps, g, port)
+	})
+	for _, d := range s.appSpec().GetDependsOn() {
+		listed := func(other *argonv1.AppDependency) bool { return other.GetApp() == d.GetApp() }
+		needsVolume := func(job Step) bool {
+			return job.Name == d.GetApp() && len(job.changes) == 0 && job.mountsVolumeOf(st, g)
+		}
+		if !slices.ContainsFunc(g.Spec.DependsOn, listed) && slices.ContainsFunc(steps, needsVolume) {
+			g.Spec.DependsOn = append(g.Spec.DependsOn, d)
+		}
+	}
+	if proto.Equal(old, g) {
+		return nil
+	}
+	return g
+}
+
+// assumeHandovers returns the state that handOver would leave.
+func assumeHandovers(st *catalog.State, steps []Step) *catalog.State {
+	next := st.Clone()
+	for _, s := range steps {
+		g := interimApp(st, s, steps)
+		if g == nil {
+			continue
+		}
+		next.Apps.Put(g.GetMeta().GetId(), g)
+		for m := range st.InstancesOf(g.GetMeta().GetId()) {
+			m = proto.CloneOf(m)
+			m.Spec.Ports = g.GetSpec().GetTemplate().GetPorts()
+			next.Machines.Put(m.GetMeta().GetId(), m)
+		}
+	}
+	return next
+}
+
+// handOver makes the updates that interimApp describes, and advances the revisions that the steps expect.
+func (c Service) handOver(ctx context.Context, now *State, steps []Step) error {
+	st := c.Parts.CachedState(ctx)
+	for i, s := range steps {
+		g := interimApp(st, s, steps)
+		if g == nil {
+			continue
+		}
+		req := &argonv1.SetAppRequest{Name: s.Name, Spec: g.GetSpec(), Revision: s.revision}
+		res, err := mutate(now.pin(ctx, s), c, c.Apps.SetApp, req)
+		if err != nil {
+			return err
+		}
+		steps[i].revision = res.GetApp().GetApp().GetMeta().GetRevision()
+		if err := c.awaitPortRelease(ctx, g, steps); err != nil {
+			return fmt.Errorf("wait for %s to release its ports: %w", s.Resource, err)
+		}
+	}
+	return nil
+}
+
+// awaitPortRelease waits until no instance of g publishes a port that another step needs.
+func (c Service) awaitPortRelease(ctx context.Context, g *argonv1.App, steps []Step) error {
+	perInstance := apps.UpdateDeadline(g.GetSpec()) + g.GetSpec().GetTemplate().GetStopTimeout().AsDuration()
+	instances := len(apps.Slots(c.Parts.CachedState(ctx), g)) + 1 // The update may start a surge instance.
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(instances)*perInstance)
+	defer cancel()
+	taken := func(port *argonv1.PublishedPort) bool { return takesPort(steps, g, port) }
+	_, err := c.Parts.Await(ctx, func(st *catalog.State) bool {
+		for m := range st.InstancesOf(g.GetMeta().GetId()) {
+			if slices.ContainsFunc(m.GetSpec().GetPorts(), taken) {
+				return false
+			}
+		}
+		return true
+	})
+	return err
+}
