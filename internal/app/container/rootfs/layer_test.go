@@ -144,3 +144,26 @@ func TestLoginRequiresTLS(t *testing.T) {
 		}
 	}
 }
+
+func TestLegacyArchiveIsNotCompressed(t *testing.T) {
+	data, file := tarOf(t, entry{"a", "content"}), filepath.Join(t.TempDir(), "image.tar")
+	config, err := imageOf(t, data, data).RawConfigFile()
+	must(t, err)
+	archive := tarOf(t,
+		entry{"1/layer.tar", string(data)}, entry{"2/layer.tar -> ../1/layer.tar", ""}, entry{"c", string(config)},
+		entry{"manifest.json", `[{"Config": "c", "Layers": ["1/layer.tar", "2/layer.tar"]}]`})
+	for range 2 { // The second round reads the output of the first.
+		must(t, os.WriteFile(file, archive, 0o600))
+		img, err := rootfs.Load(file, rootfs.LoadOptions{})
+		must(t, err)
+		_, err = unpack(t, img, ampleLimit)
+		must(t, err)
+		var stored bytes.Buffer
+		must(t, img.Write(&stored))
+		must(t, img.Close())
+		archive = stored.Bytes()
+		if n := bytes.Count(archive, data); n != 1 {
+			t.Fatalf("the stored archive has %d uncompressed copies of the layer, want 1", n)
+		}
+	}
+}

@@ -45,6 +45,8 @@ type Image struct {
 	SourceDigest string
 
 	spool *os.File // nil if the source was not compressed
+	// plain is set for a Docker archive with uncompressed layers.
+	plain []plainLayer
 }
 
 // Close releases the image's temporary file.
@@ -57,9 +59,11 @@ func (i *Image) Close() error {
 
 // Write writes the image as an archive that Load can read. The output is deterministic.
 func (i *Image) Write(w io.Writer) error {
-	tag, err := name.NewTag("argon.local/image:latest")
-	if err == nil {
-		err = tarball.Write(tag, i.Image, w)
+	var err error
+	if len(i.plain) > 0 {
+		err = i.writePlain(w)
+	} else {
+		err = tarball.Write(name.MustParseReference("argon.local/image:latest"), i.Image, w)
 	}
 	if err != nil {
 		return fmt.Errorf("write image: %w", err)
@@ -119,6 +123,9 @@ func load(path string, o LoadOptions) (*Image, error) {
 	if err == nil {
 		img.Tags = savedTags(parts)
 		img.Image, err = loadTar(parts, o)
+	}
+	if err == nil && !parts.has(indexName) && parts.has("manifest.json") {
+		img.plain = plainLayers(parts, img)
 	}
 	if err != nil && spool != nil {
 		err = errors.Join(err, spool.Close())
