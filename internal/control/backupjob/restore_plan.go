@@ -284,7 +284,7 @@ func (p *plan) app(st *catalog.State) (err error) {
 		return err
 	}
 	p.adaptSpec(st, g.GetSpec().GetTemplate())
-	if err := p.keepRestrictions(st, g.GetMeta(), g.GetSpec().GetTemplate()); err != nil {
+	if err := p.keepAppRestrictions(st, g); err != nil {
 		return err
 	}
 	p.instanceAddresses(st, g)

@@ -28,20 +28,67 @@ func (p *plan) keepRestrictions(st *catalog.State, meta *argonv1.Meta, s *argonv
 		p.notef("the workload keeps its current NICs, because it has left a network since the backup")
 		s.Networks = current.GetNetworks()
 	}
+	if networkops.KeepAntiSpoofing(s.GetNetworks(), current.GetNetworks()) {
+		p.notef("the NICs keep their current anti-spoofing settings and VLANs")
+	}
 	s.Ports = dropWithdrawn(p, "published ports", s.GetPorts(), current.GetPorts(), equalMessages)
 	s.DevicePools = dropWithdrawn(p, "device pools", s.GetDevicePools(), current.GetDevicePools(), equalStrings)
-	if p.old.Machine != nil { // An app without its share would write to its temporary layer instead.
-		s.Shares = dropWithdrawn(p, "shares", s.GetShares(), current.GetShares(), equalMessages)
-	}
-	if c, now := s.GetContainer(), current.GetContainer(); c != nil {
-		c.Devices = dropWithdrawn(p, "devices", c.GetDevices(), now.GetDevices(), equalMessages)
-		c.Capabilities = dropWithdrawn(p, "capabilities", c.GetCapabilities(), now.GetCapabilities(), equalStrings)
-		if !proto.Equal(c.GetExport(), now.GetExport()) {
-			p.notef("the share keeps its current access settings")
-			c.Export = now.GetExport()
-		}
+	p.keepShareRestrictions(s, current.GetShares())
+	if c := s.GetContainer(); c != nil {
+		p.keepContainerRestrictions(c, current.GetContainer())
 	}
 	return p.keepFirewallLabels(st, meta, s)
+}
+
+// keepAppRestrictions is like keepRestrictions, and also covers the settings outside an app's template.
+func (p *plan) keepAppRestrictions(st *catalog.State, g *argonv1.App) error {
+	if p.old.App == nil {
+		return nil
+	}
+	s, allowed := g.GetSpec(), p.old.App.GetSpec().GetAllowMessaging()
+	if !slices.Equal(s.GetAllowMessaging(), allowed) {
+		p.notef("the list of apps that may join the messaging group keeps its current value")
+		s.AllowMessaging = slices.Clone(allowed)
+	}
+	mounts := len(s.GetTemplate().GetShares())
+	if err := p.keepRestrictions(st, g.GetMeta(), s.GetTemplate()); err != nil {
+		return err
+	}
+	if len(s.GetTemplate().GetShares()) < mounts {
+		p.notef("the app is stopped, because it would write to its temporary layer instead of a removed share mount")
+		g.Desired = desiredStopped
+	}
+	return nil
+}
+
+func (p *plan) keepShareRestrictions(s *argonv1.MachineSpec, current []*argonv1.ShareMount) {
+	sameShare := func(a, b *argonv1.ShareMount) bool { return a.GetName() == b.GetName() }
+	s.Shares = dropWithdrawn(p, "share mounts", s.GetShares(), current, sameShare)
+	for _, saved := range s.GetShares() {
+		writable := func(now *argonv1.ShareMount) bool { return sameShare(saved, now) && !now.GetReadOnly() }
+		if !saved.GetReadOnly() && !slices.ContainsFunc(current, writable) {
+			p.notef("share %s stays read-only", saved.GetName())
+			saved.ReadOnly = true
+		}
+	}
+}
+
+func (p *plan) keepContainerRestrictions(c, now *argonv1.Container) {
+	c.Devices = dropWithdrawn(p, "devices", c.GetDevices(), now.GetDevices(), equalMessages)
+	c.Capabilities = dropWithdrawn(p, "capabilities", c.GetCapabilities(), now.GetCapabilities(), equalStrings)
+
+	saved := proto.CloneOf(c)
+	c.Export, c.Sysctls, c.MessagingGroup = now.GetExport(), now.GetSysctls(), now.GetMessagingGroup()
+	c.ReadOnly = c.GetReadOnly() || now.GetReadOnly()
+	c.NoNewPrivileges = c.GetNoNewPrivileges() || now.GetNoNewPrivileges()
+	for _, name := range now.GetDropCapabilities() {
+		if !slices.Contains(c.GetDropCapabilities(), name) {
+			c.DropCapabilities = append(c.DropCapabilities, name)
+		}
+	}
+	if !proto.Equal(saved, c) {
+		p.notef("the %s keeps its current security and access settings, which differ from the backup", p.to.GetKind())
+	}
 }
 
 func equalMessages[M proto.Message](a, b M) bool { return proto.Equal(a, b) }

@@ -289,6 +289,7 @@ func restoreCheckpointSpec(m *argonv1.Machine, c *argonv1.Checkpoint) {
 	m.Run.Detaching = nil
 	m.Spec.HugePageBytes = was.GetSpec().GetHugePageBytes() // The restored memory size must be a multiple of it.
 	m.Spec.Firmware, m.Spec.Model, m.Spec.DirectBoot = was.GetSpec().GetFirmware(), was.GetSpec().GetModel(), was.GetSpec().GetDirectBoot()
+	networkops.KeepAntiSpoofing(was.GetSpec().GetNetworks(), m.GetSpec().GetNetworks())
 	m.Spec.Networks, m.Spec.CloudInit = was.GetSpec().GetNetworks(), was.GetSpec().GetCloudInit()
 	m.Run.GenerationId = record.NextGeneration(was, catalog.NewGeneration())
 }

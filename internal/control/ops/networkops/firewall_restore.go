@@ -68,6 +68,28 @@ func JoinsNetwork(current, next *argonv1.MachineSpec) bool {
 	})
 }
 
+// KeepAntiSpoofing gives each saved NIC the anti-spoofing exceptions and the VLANs that the NIC has now. A NIC
+// that was removed since gets none. KeepAntiSpoofing reports whether it has changed a NIC.
+func KeepAntiSpoofing(saved, current []*argonv1.NetworkInterface) (changed bool) {
+	current = slices.Clone(current)
+	for _, nic := range saved {
+		// The NICs in an app's template have no MAC addresses, and are matched in order.
+		i := slices.IndexFunc(current, func(n *argonv1.NetworkInterface) bool {
+			return n.GetNetworkId() == nic.GetNetworkId() && n.GetMac() == nic.GetMac()
+		})
+		var now *argonv1.NetworkInterface
+		if i >= 0 {
+			now = current[i]
+			current = slices.Delete(current, i, i+1)
+		}
+		before := proto.CloneOf(nic)
+		nic.AllowedIps, nic.AllowedMacs = now.GetAllowedIps(), now.GetAllowedMacs()
+		nic.NoAntiSpoofing, nic.TrunkVlans = now.GetNoAntiSpoofing(), now.GetTrunkVlans()
+		changed = changed || !proto.Equal(before, nic)
+	}
+	return changed
+}
+
 // IsAbsent reports whether a peer names a machine that was removed or is not in the network.
 func IsAbsent(st *catalog.State, p *argonv1.FirewallPeer, networkID string) bool {
 	id := p.GetMachineId()
