@@ -371,8 +371,8 @@ type isFirewallPeer_Kind interface {
 }
 
 type FirewallPeer_MachineId struct {
-	// The machine's ID. A request may give the machine's name instead. After a restore, it is
-	// "APP_ID/NAME" for an instance that has not been created yet.
+	// The machine's ID. A request may give the machine's name instead. The value is
+	// "APP_ID/NAME" for an instance that does not currently exist.
 	MachineId string `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3,oneof"`
 }
 

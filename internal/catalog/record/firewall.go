@@ -42,14 +42,11 @@ func PeerSubnets(side []*argonv1.FirewallPeer) (list []netip.Prefix) {
 }
 
 // PendingInstance returns the value that a firewall rule holds in place of the ID of an instance that does
-// not exist yet. The controller replaces the value in the transaction that creates the instance.
+// not exist. The controller updates the rule in the transactions that create and delete the instance.
 func PendingInstance(appID, instance string) string { return appID + "/" + instance }
 
-// PendingInstanceName returns the name in a result of PendingInstance, or "" for a machine's ID.
-func PendingInstanceName(id string) string {
-	_, name, _ := strings.Cut(id, "/")
-	return name
-}
+// ParsePendingInstance is the inverse of PendingInstance. For a machine's ID, ok is false.
+func ParsePendingInstance(id string) (appID, instance string, ok bool) { return strings.Cut(id, "/") }
 
 // MachinePeer returns a peer that selects one machine.
 func MachinePeer(id string) *argonv1.FirewallPeer {

@@ -101,6 +101,10 @@ func ReadState(ctx context.Context, c Service) (*State, error) {
 
 // nameOf resolves a reference to the resource's name. An unknown reference is returned unchanged.
 func (p *State) nameOf(r Reference) string {
+	appID, instance, pending := record.ParsePendingInstance(r.Name)
+	if pending && r.Kind == catalog.KindMachine && p.names[resource(catalog.KindApp, appID)] != "" {
+		return instance
+	}
 	return cmp.Or(p.names[resource(r.Kind, fetch.Redact(r.Name))], r.Name) // an image's stored source has no credentials
 }
 

@@ -121,7 +121,9 @@ func (p *plan) instances(st *catalog.State, g *argonv1.App) (list []*argonv1.Mac
 		if m := catalog.Named(&st.Machines, name); m.GetInstanceOf().GetAppId() == p.workloadID {
 			meta.Id = m.GetMeta().GetId()
 		}
-		if id := savedIDs[apps.Name(p.definition.GetApp(), slot.Number)]; id != "" {
+		savedName := apps.Name(p.definition.GetApp(), slot.Number)
+		successors[record.PendingInstance(p.definition.GetApp().GetMeta().GetId(), savedName)] = meta.GetId()
+		if id := savedIDs[savedName]; id != "" {
 			successors[id] = meta.GetId()
 		}
 		list = append(list, &argonv1.Machine{Meta: meta, Spec: g.GetSpec().GetTemplate()})

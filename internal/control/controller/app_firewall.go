@@ -12,18 +12,35 @@ import (
 
 // rulesAwaiting returns updated copies of the firewall rules that name a new instance as pending. They
 // must be committed with the instance, so that the instance never runs without them.
-func rulesAwaiting(st *catalog.State, m *argonv1.Machine) (updated []proto.Message) {
-	pending := record.PendingInstance(m.GetInstanceOf().GetAppId(), m.GetMeta().GetName())
-	isPending := func(p *argonv1.FirewallPeer) bool { return p.GetMachineId() == pending }
+func rulesAwaiting(st *catalog.State, m *argonv1.Machine) []proto.Message {
+	return replacePeer(st, m, pendingID(m), m.GetMeta().GetId())
+}
+
+// rulesOutliving returns updated copies of the firewall rules that name an instance which is being deleted,
+// so that the rules apply to the app's next instance of that name. It returns nil for a virtual machine.
+func rulesOutliving(st *catalog.State, m *argonv1.Machine) []proto.Message {
+	if m.GetInstanceOf() == nil {
+		return nil
+	}
+	return replacePeer(st, m, m.GetMeta().GetId(), pendingID(m))
+}
+
+func pendingID(m *argonv1.Machine) string {
+	return record.PendingInstance(m.GetInstanceOf().GetAppId(), m.GetMeta().GetName())
+}
+
+// replacePeer returns copies of the rules in m's networks that name oldID, with newID in its place.
+func replacePeer(st *catalog.State, m *argonv1.Machine, oldID, newID string) (updated []proto.Message) {
+	isOld := func(p *argonv1.FirewallPeer) bool { return p.GetMachineId() == oldID }
 	for _, id := range record.NetworksOf(m.GetSpec()) {
 		for r := range st.RulesFor(id) {
-			if !slices.ContainsFunc(record.Peers(r.GetSpec()), isPending) {
+			if !slices.ContainsFunc(record.Peers(r.GetSpec()), isOld) {
 				continue
 			}
 			r = proto.CloneOf(r)
 			for _, p := range record.Peers(r.GetSpec()) {
-				if isPending(p) {
-					p.Kind = record.MachinePeer(m.GetMeta().GetId()).GetKind()
+				if isOld(p) {
+					p.Kind = record.MachinePeer(newID).GetKind()
 				}
 			}
 			updated = append(updated, r)

@@ -84,6 +84,7 @@ func (p *Planner) removeMachine(m *argonv1.Machine) {
 	p.ledger.DeleteMachine(m)
 	p.act(Action{
 		Why:    fmt.Sprintf("%s %s removed", record.Noun(m), m.GetMeta().GetName()),
+		Put:    rulesOutliving(p.st, m),
 		Delete: []proto.Message{m},
 		Events: []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-removed", "removed")},
 	})

@@ -7,7 +7,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
@@ -38,8 +37,8 @@ func checkNotReserved(st *catalog.State, g *argonv1.App, volume string) error {
 	return nil
 }
 
-// checkRemovedInstances rejects a spec that removes an instance to which a floating IP or a firewall rule
-// refers. Neither would apply to a later instance with the same name.
+// checkRemovedInstances rejects a spec that removes an instance to which a floating IP refers. The floating
+// IP would not apply to a later instance with the same name.
 func checkRemovedInstances(st *catalog.State, g *argonv1.App) error {
 	old := st.Apps.Get(g.GetMeta().GetId())
 	sameKind := (old.GetSpec().GetJob() == nil) == (g.GetSpec().GetJob() == nil)
@@ -54,23 +53,10 @@ func checkRemovedInstances(st *catalog.State, g *argonv1.App) error {
 		if !removed[m.GetInstanceOf().GetNumber()] {
 			continue
 		}
-		if err := checkUnreferenced(st, m); err != nil {
+		is := ops.Resource{Kind: "instance", Name: m.GetMeta().GetName()}
+		if err := networkops.CheckNoFloatingIPs(is, slices.Collect(st.FloatingIPsOf(m.GetMeta().GetId()))); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-func checkUnreferenced(st *catalog.State, m *argonv1.Machine) error {
-	id, is := m.GetMeta().GetId(), ops.Resource{Kind: "instance", Name: m.GetMeta().GetName()}
-	selects := func(p *argonv1.FirewallPeer) bool { return p.GetMachineId() == id }
-	for _, nic := range m.GetSpec().GetNetworks() {
-		for r := range st.RulesFor(nic.GetNetworkId()) {
-			if slices.ContainsFunc(record.Peers(r.GetSpec()), selects) {
-				return ops.Errorf(ops.ReasonInUse, "%s is used by %s: remove the rule, or select the app by a label",
-					is, ops.Describe(st, "firewall rule", r))
-			}
-		}
-	}
-	return networkops.CheckNoFloatingIPs(is, slices.Collect(st.FloatingIPsOf(id)))
 }

@@ -223,13 +223,16 @@ func overlayContaining(st *catalog.State, p netip.Prefix) *argonv1.Network {
 // been removed appears without a name.
 func formatPeers(st *catalog.State, r *argonv1.FirewallRule, side []*argonv1.FirewallPeer) (list []string) {
 	for _, p := range side {
+		appID, instance, _ := record.ParsePendingInstance(p.GetMachineId())
 		switch id := p.GetMachineId(); {
+		case st.Apps.Has(appID) && st.Apps.Get(appID).GetMeta().GetProject() == r.GetMeta().GetProject():
+			list = append(list, instance)
 		case st.Machines.Has(id) && st.Machines.Get(id).GetMeta().GetProject() == r.GetMeta().GetProject():
 			list = append(list, st.Machines.Get(id).GetMeta().GetName())
-		case st.Machines.Has(id):
+		case st.Machines.Has(id), st.Apps.Has(appID):
 			list = append(list, "a machine of another project")
 		case id != "":
-			list = append(list, cmp.Or(record.PendingInstanceName(id), "a removed machine"))
+			list = append(list, "a removed machine")
 		case p.GetLabel() != "":
 			list = append(list, "label:"+p.GetLabel())
 		default:

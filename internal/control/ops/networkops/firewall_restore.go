@@ -93,7 +93,10 @@ func KeepAntiSpoofing(saved, current []*argonv1.NetworkInterface) (changed bool)
 // IsAbsent reports whether a peer names a machine that was removed or is not in the network.
 func IsAbsent(st *catalog.State, p *argonv1.FirewallPeer, networkID string) bool {
 	id := p.GetMachineId()
-	return id != "" && record.PendingInstanceName(id) == "" && !record.HasNIC(st.Machines.Get(id).GetSpec(), networkID)
+	if appID, _, ok := record.ParsePendingInstance(id); ok {
+		return !record.HasNIC(st.Apps.Get(appID).GetSpec().GetTemplate(), networkID)
+	}
+	return id != "" && !record.HasNIC(st.Machines.Get(id).GetSpec(), networkID)
 }
 
 // PlanRestoredRule validates a rule from a backup, and adds it to a transaction. The rule may name machines

@@ -1,0 +1,28 @@
+package controller
+
+import (
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+func TestRuleAppliesToARecreatedInstance(t *testing.T) {
+	g := webApp()
+	g.Spec.Template.Networks = []*argonv1.NetworkInterface{{NetworkId: "default"}}
+	r := newAppCluster(t, g, "a")
+	r.advance(time.Minute)
+	oldID := catalog.Named(&r.Machines, "web-3").GetMeta().GetId()
+	spec := &argonv1.FirewallRuleSpec{NetworkId: "default", To: []*argonv1.FirewallPeer{record.MachinePeer(oldID)}}
+	r.Firewall.Put("deny", &argonv1.FirewallRule{Meta: meta("deny"), Spec: spec})
+	for _, count := range []uint32{2, 3} {
+		r.set(func(g *argonv1.App) { g.Spec.Instances = count })
+		r.advance(time.Minute)
+	}
+	m, targets := catalog.Named(&r.Machines, "web-3"), r.Firewall.Get("deny").GetSpec().GetTo()
+	if m.GetMeta().GetId() == oldID || !record.MatchesPeers(targets, m) {
+		t.Errorf("the rule names %v, want the successor %v of instance %s", targets, m.GetMeta(), oldID)
+	}
+}
