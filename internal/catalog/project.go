@@ -67,12 +67,17 @@ func NamedIn[T any](r *Records[T], project, name string) T {
 	return none
 }
 
-// IDOfName returns the ID of a project's record with the given kind and name, or "" if there is none.
+// IDOfName returns the ID of the record with the given kind and name, or "" if there is none. It ignores the
+// project for a cluster-wide kind.
 func (st *State) IDOfName(kind, project, name string) string {
-	if !OwnedByProjects(kind) {
+	k := kindOf(Ref{Kind: kind})
+	if k == nil {
 		return ""
 	}
-	return kindOf(Ref{Kind: kind}).idOfName(st, project, name)
+	if !OwnedByProjects(kind) {
+		project = ""
+	}
+	return k.idOfName(st, project, name)
 }
 
 func (t descriptor[T]) idOfName(st *State, project, name string) string {

@@ -2,7 +2,9 @@ package rpc
 
 import (
 	"context"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -22,41 +24,80 @@ const maxHeaderPins = 64
 // pinRequest pins each object that a request names, to the ID in the request's header if there is one.
 func pinRequest(ctx context.Context, req any) context.Context {
 	perm := permissionOf(callInfo(ctx).Spec().Procedure)
-	if !actsOnProject(perm) {
-		return ctx
+	objects := namedObjects(req.(proto.Message), perm)
+	if !actsOnProject(perm) { // The caller may have no role in the project.
+		objects = slices.DeleteFunc(objects, func(r ops.Resource) bool { return catalog.OwnedByProjects(r.Kind) })
 	}
-	m, ids := req.(proto.Message).ProtoReflect(), readPins(callInfo(ctx).RequestHeader())
-	for field, value := range m.Range {
-		if kind := kindNamedBy(field, perm); catalog.OwnedByProjects(kind) {
-			name := value.String()
-			ctx = ops.Pin(ctx, kind, &argonv1.Meta{Name: name, Id: ids[ops.Resource{Kind: kind, Name: name}]})
-		}
-	}
-	return ctx
-}
-
-// kindNamedBy returns the record kind that a request field would refer to. By convention, the field is
-// named after the kind, or is called "name" if it refers to the RPC's own resource.
-func kindNamedBy(field protoreflect.FieldDescriptor, perm *argonv1.Permission) string {
-	switch {
-	case field.Kind() != protoreflect.StringKind || field.IsList():
-		return ""
-	case field.Name() != "name":
-		return string(field.Name())
-	case perm.GetResource() == "share":
-		return catalog.KindApp
-	case perm.GetResource() == "firewall":
-		return catalog.KindFirewallRule
-	}
-	return perm.GetResource()
+	return pinAll(ctx, qualifySnapshots(objects), readPins(callInfo(ctx).RequestHeader()))
 }
 
 // pinHeader pins all objects in a header. It is for streams whose first request has yet to arrive.
 func pinHeader(ctx context.Context, header http.Header) context.Context {
-	for r, id := range readPins(header) {
-		ctx = ops.Pin(ctx, r.Kind, &argonv1.Meta{Name: r.Name, Id: id})
+	ids := readPins(header)
+	return pinAll(ctx, slices.Collect(maps.Keys(ids)), ids)
+}
+
+// pinAll pins the objects and the project of the call.
+func pinAll(ctx context.Context, objects []ops.Resource, ids map[ops.Resource]string) context.Context {
+	for _, r := range append(objects, ops.Resource{Kind: catalog.KindProject, Name: ops.ProjectFrom(ctx)}) {
+		ctx = ops.Pin(ctx, r.Kind, &argonv1.Meta{Name: r.Name, Id: ids[r]})
 	}
 	return ctx
+}
+
+// namedObjects interprets each string in a request as a name. A pin of an unknown kind has no effect.
+func namedObjects(request proto.Message, perm *argonv1.Permission) (objects []ops.Resource) {
+	for field, value := range request.ProtoReflect().Range {
+		if name, ok := value.Interface().(string); ok {
+			objects = append(objects, ops.Resource{Kind: kindNamedBy(field, perm), Name: name})
+		}
+	}
+	return objects
+}
+
+// kindNamedBy returns the kind that a request field would refer to. By convention, the field is named after
+// the kind, or is called "name" if it refers to the RPC's own resource.
+func kindNamedBy(field protoreflect.FieldDescriptor, perm *argonv1.Permission) string {
+	noun := string(field.Name())
+	if field.FullName() == "argon.v1.CheckpointMachineRequest.name" {
+		return catalog.KindMachine
+	}
+	if noun == "name" {
+		noun = perm.GetResource()
+	}
+	switch noun {
+	case "share", "snapshot_share":
+		return catalog.KindApp
+	case "firewall":
+		return catalog.KindFirewallRule
+	case "snapshot_volume":
+		return catalog.KindVolume
+	case "since":
+		return ops.KindSnapshot
+	case "on", "to_server":
+		return catalog.KindServer
+	case "target":
+		return catalog.KindBackupTarget
+	case "policy":
+		return catalog.KindBackupPolicy
+	}
+	return noun
+}
+
+// qualifySnapshots combines the names of snapshots with the volumes and machines among the objects.
+func qualifySnapshots(objects []ops.Resource) (qualified []ops.Resource) {
+	for _, r := range objects {
+		if r.Kind != ops.KindSnapshot {
+			qualified = append(qualified, r)
+			continue
+		}
+		for _, owner := range objects {
+			if owner.Kind == catalog.KindVolume || owner.Kind == catalog.KindMachine {
+				qualified = append(qualified, ops.SnapshotOf(owner, r.Name))
+			}
+		}
+	}
+	return qualified
 }
 
 func readPins(header http.Header) map[ops.Resource]string {

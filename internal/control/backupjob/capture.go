@@ -87,11 +87,16 @@ func (c *capture) complete() bool {
 // capture returns the snapshots of an earlier attempt if they are complete, and otherwise takes new ones.
 func (j *job) capture(ctx context.Context) (*capture, error) {
 	c, err := j.findCapture(ctx)
-	if err == nil && c.App.GetSubvolume() != nil {
+	if err != nil {
+		return nil, err
+	}
+	// Checkpoints and CephFS snapshots are requested by the subject's name.
+	ctx = ops.Pin(ctx, backups.RecordKind(j.spec.GetSubject()), c.Meta)
+	if c.App.GetSubvolume() != nil {
 		return c, j.snapshotFiles(ctx, c)
 	}
-	if err != nil || c.complete() {
-		return c, err
+	if c.complete() {
+		return c, nil
 	}
 	for _, v := range c.Data() { // Do not quiesce the workload for snapshots that cannot be taken.
 		if err := volumeops.CheckSnapshotPossible(c.state, v, "for a backup"); err != nil {

@@ -70,7 +70,7 @@ func (j *job) runHook(ctx context.Context, g *argonv1.App, instances map[uint32]
 		return nil
 	}
 	timeout := cmp.Or(g.GetSpec().GetBackupHooks().GetTimeout().AsDuration(), defaultHookTimeout)
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ops.Pin(ctx, catalog.KindApp, g.GetMeta()), timeout)
 	defer cancel()
 	hooks := panics.NewGroup()
 	for number := range instances {

@@ -91,15 +91,15 @@ func Find(st *catalog.State, s *argonv1.BackupSubject) (w Workload, err error) {
 
 // SubjectID returns the ID of the object that has a subject's name, or "" if there is none.
 func SubjectID(st *catalog.State, s *argonv1.BackupSubject) string {
-	switch s.GetKind() {
-	case catalog.KindMachine:
-		return catalog.NamedIn(&st.Machines, s.GetProject(), s.GetName()).GetMeta().GetId()
-	case catalog.KindApp, KindShare:
-		return catalog.NamedIn(&st.Apps, s.GetProject(), s.GetName()).GetMeta().GetId()
-	case catalog.KindVolume:
-		return catalog.NamedIn(&st.Volumes, s.GetProject(), s.GetName()).GetMeta().GetId()
+	return st.IDOfName(RecordKind(s), s.GetProject(), s.GetName())
+}
+
+// RecordKind returns the kind under which the catalog stores a subject.
+func RecordKind(s *argonv1.BackupSubject) string {
+	if s.GetKind() == KindShare {
+		return catalog.KindApp
 	}
-	return ""
+	return s.GetKind()
 }
 
 // SourceOf returns the records that a backup job reads. It never returns a later object of the same name.

@@ -2,19 +2,22 @@ package ops
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/authz"
 )
 
 // This file keeps an operation of several steps on the objects with which it began. Between two steps,
 // another caller can remove or rename an object and give its name to a different one
 // (docs/decisions/0112).
 
-// pin binds the name of a project's object to an ID.
+// pin binds the name of an object to an ID.
 type pin struct {
 	Resource
 	project string
@@ -33,7 +36,7 @@ func withoutPins(ctx context.Context) context.Context { return context.WithValue
 
 // Pin returns a context in which reading or updating the catalog fails with a conflict once the name in
 // meta belongs to another object. If meta has no ID, the first object that is seen with the name is pinned.
-// Only the objects of the operation's project can be pinned. Forwarded calls carry their pins.
+// The object is cluster-wide or in the operation's project. Forwarded calls carry their pins.
 func Pin(ctx context.Context, kind string, meta *argonv1.Meta) context.Context {
 	p := &pin{Resource: Resource{kind, meta.GetName()}, project: ProjectFrom(ctx)}
 	if id := meta.GetId(); id != "" {
@@ -56,7 +59,7 @@ func PinnedIDs(ctx context.Context) map[Resource]string {
 // checkPins resolves the pinned names, and returns an error if one of them has passed to another object.
 func checkPins(ctx context.Context, st *catalog.State) error {
 	for _, p := range pinsFrom(ctx) {
-		id := st.IDOfName(p.Kind, p.project, p.Name)
+		id := p.resolve(ctx, st)
 		if id == "" {
 			continue
 		}
@@ -66,6 +69,46 @@ func checkPins(ctx context.Context, st *catalog.State) error {
 		}
 	}
 	return nil
+}
+
+// resolve returns the ID of the object that has the pinned name, or "". Callers can read their pins, so a
+// cluster-wide name is resolved only for a caller who has a role in the whole cluster (A2).
+func (p *pin) resolve(ctx context.Context, st *catalog.State) string {
+	if p.Kind == KindSnapshot {
+		return snapshotID(st, p.project, p.Name)
+	}
+	id := st.IDOfName(p.Kind, p.project, p.Name)
+	if id != "" && !catalog.OwnedByProjects(p.Kind) && RightsOf(ctx, st).Cluster == authz.None {
+		return ""
+	}
+	return id
+}
+
+// KindSnapshot is the kind of a pinned snapshot. The catalog stores snapshots in their volumes.
+const KindSnapshot = "snapshot"
+
+// SnapshotOf returns the kind and the name under which a snapshot of a volume or a machine is pinned.
+func SnapshotOf(owner Resource, name string) Resource {
+	return Resource{KindSnapshot, owner.Kind + "/" + owner.Name + "/" + name}
+}
+
+// snapshotID resolves a name from SnapshotOf to VOLUME_ID/SNAPSHOT_ID, or to "". A machine's snapshot is
+// identified by the first disk that has it.
+func snapshotID(st *catalog.State, project, path string) string {
+	kind, rest, _ := strings.Cut(path, "/")
+	owner, name, _ := strings.Cut(rest, "/")
+	volumeIDs := []string{st.IDOfName(catalog.KindVolume, project, owner)}
+	if kind == catalog.KindMachine {
+		volumeIDs = catalog.NamedIn(&st.Machines, project, owner).GetSpec().GetVolumeIds()
+	}
+	for _, id := range volumeIDs {
+		for _, s := range st.Volumes.Get(id).GetSnapshots() {
+			if s.GetName() == name {
+				return fmt.Sprintf("%s/%d", id, s.GetId())
+			}
+		}
+	}
+	return ""
 }
 
 // CleanUp is like Update, for a transaction that undoes the earlier steps of an operation. It runs even

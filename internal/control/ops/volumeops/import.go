@@ -273,6 +273,8 @@ func isOrigin(v *argonv1.Volume, s *argonv1.Snapshot, volumeID string, p stream.
 // snapshot, and the volume must be unmodified since then.
 func (i *importer) applyIncremental(ctx context.Context, h stream.Header, apply func(context.Context, ops.Connection) error) (*argonv1.Volume, error) {
 	name := i.header.GetName()
+	baseName := ops.SnapshotOf(ops.Resource{Kind: catalog.KindVolume, Name: name}, h.Base.Name)
+	ctx = ops.Pin(ctx, baseName.Kind, &argonv1.Meta{Name: baseName.Name})
 	st, err := i.CurrentState(ctx)
 	if err != nil {
 		return nil, err
