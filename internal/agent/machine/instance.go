@@ -8,6 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -56,7 +57,7 @@ func (rc *Reconciler) prepareImage(ctx context.Context, local *machine, imageID 
 	}
 	result := &argonv1.PreparedImage{ImageId: imageID}
 	if err != nil && !errors.Is(err, hypervisor.ErrUnsupported) {
-		result.Error = reconcile.Sanitize(err.Error())
+		result.Error = fieldlimit.Truncate(err.Error())
 	}
 	rc.table.update(func() { local.prepared = result })
 	if result.GetError() != "" {

@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -142,11 +143,12 @@ const processHalted = "guest process was stopped by a signal"
 func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) bool {
 	old, markedLost := record.ReportedStatus(m), m.GetStatus().GetBeforeLoss() != nil
 	next := &argonv1.MachineStatus{
-		State: o.state, ServerId: serverID, Epoch: m.GetAssignment().GetEpoch(), Reason: reconcile.Sanitize(o.reason),
+		State: o.state, ServerId: serverID, Epoch: m.GetAssignment().GetEpoch(),
+		Reason:       fieldlimit.Truncate(o.reason),
 		Acceleration: accelerationOf(o.acceleration), MachineType: o.machineType, Starts: old.GetStarts(), Since: old.GetSince(),
 		Guest: o.guest, AwaitsStartOrder: o.awaitsOrder,
 		LimitsDetail: o.limits, DevicesDetail: o.devices, Unhealthy: o.unhealthy, DiskSizes: o.diskSizes,
-		PreparedImage: o.prepared, LastFailure: reconcile.Sanitize(o.lastFailure), Crashes: o.crashes,
+		PreparedImage: o.prepared, LastFailure: fieldlimit.Truncate(o.lastFailure), Crashes: o.crashes,
 	}
 	if next.LastFailure == "" && old.GetEpoch() == next.Epoch {
 		next.LastFailure = old.GetLastFailure()

@@ -8,6 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -48,7 +49,7 @@ func (env *Env) Emit(ctx context.Context, e *argonv1.Event) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), eventTimeout)
 	defer cancel()
-	e.ServerId, e.Message = env.ServerID, Sanitize(e.GetMessage())
+	e.ServerId, e.Message = env.ServerID, fieldlimit.Truncate(e.GetMessage())
 	if err := env.Store.Events.Append(ctx, e); err != nil {
 		env.Log.Warn("failed to record event", "reason", e.GetReason(), "subject", e.GetSubjectName(), "err", err)
 	}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
@@ -139,7 +140,8 @@ func (rn *Runner) finish(key, step string, err error, cancelled bool) {
 		r := retry{step: step, failures: rn.failed[key].failures + 1, err: err}
 		r.at = rn.env.Now().Add(Pause(r.failures))
 		rn.failed[key] = r
-		rn.env.Log.Warn("reconcile step failed; retrying", "object", key, "step", Sanitize(step), "failures", r.failures, "err", Sanitize(err.Error()))
+		rn.env.Log.Warn("reconcile step failed; retrying", "object", key,
+			"step", fieldlimit.Truncate(step), "failures", r.failures, "err", fieldlimit.Truncate(err.Error()))
 	}
 	rn.Wake()
 }

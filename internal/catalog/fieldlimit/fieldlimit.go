@@ -100,13 +100,19 @@ func stringLimit(field protoreflect.Name) int {
 	return MaxString
 }
 
-// Truncate returns text as valid UTF-8 of at most MaxText bytes.
-func Truncate(text string) string {
-	const ellipsis = "..."
-	if len(text) > MaxText {
-		text = text[:MaxText-len(ellipsis)] + ellipsis
+// Truncate is TruncateTo with the limit MaxText.
+func Truncate(text string) string { return TruncateTo(text, MaxText) }
+
+// TruncateTo returns text as valid UTF-8 of at most limit bytes. The limit must be at least 5. It keeps both
+// ends of a longer text, because an error starts with the operation and ends with the cause.
+func TruncateTo(text string, limit int) string {
+	const ellipsis = " ... "
+	text = strings.ToValidUTF8(text, "?")
+	if len(text) <= limit {
+		return text
 	}
-	return strings.ToValidUTF8(text, "?")
+	keep := (limit - len(ellipsis)) / 2
+	return strings.ToValidUTF8(text[:keep]+ellipsis+text[len(text)-keep:], "")
 }
 
 // TruncateAll truncates the singular strings of m and of its singular submessages.

@@ -205,7 +205,7 @@ func (j *job) takeSnapshots(ctx context.Context) error {
 		return err
 	}
 	return j.update(ctx, func(r *argonv1.BackupJob) {
-		r.Consistency, r.ConsistencyDetail = result.level, clip(result.detail, maxTextBytes)
+		r.Consistency, r.ConsistencyDetail = result.level, oneLine(result.detail, maxTextBytes)
 	})
 }
 

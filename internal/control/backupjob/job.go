@@ -18,6 +18,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
@@ -232,7 +233,7 @@ func (j *job) finish(ctx context.Context, result string, failure error) error {
 	} else if failure != nil {
 		state, severity, result = record.JobFailed, argonv1.Severity_SEVERITY_ERROR, failure.Error()
 	}
-	result = clip(result, maxTextBytes)
+	result = oneLine(result, maxTextBytes)
 	// Ending the job also ends ctx, so the write must not depend on it.
 	err := j.update(context.WithoutCancel(ctx), func(r *argonv1.BackupJob) {
 		r.State, r.Result, r.Ended = state, result, timestamppb.New(j.Now())
@@ -250,7 +251,7 @@ func (j *job) finish(ctx context.Context, result string, failure error) error {
 func (j *job) warnf(format string, args ...any) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	text := clip(fmt.Sprintf(format, args...), maxTextBytes)
+	text := oneLine(fmt.Sprintf(format, args...), maxTextBytes)
 	if len(j.warnings) >= maxWarnings {
 		j.Log.Warn("backup job has a warning", "job", j.spec.GetMeta().GetName(), "warning", text)
 		text = "further warnings are in the log of the job's server"
@@ -263,12 +264,12 @@ func (j *job) warnf(format string, args ...any) {
 func (j *job) setProblem(text string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.problem = clip(text, maxTextBytes)
+	j.problem = oneLine(text, maxTextBytes)
 }
 
-// clip makes text from a target or a hook fit for one line of a record.
-func clip(text string, limit int) string {
-	return strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text[:min(len(text), limit)], ""), unicode.IsControl), "; ")
+// oneLine converts text from a target or a hook to one line of at most limit bytes.
+func oneLine(text string, limit int) string {
+	return fieldlimit.TruncateTo(strings.Join(strings.FieldsFunc(text, unicode.IsControl), "; "), limit)
 }
 
 // meter tracks the progress of a job's current phase. It is safe for concurrent use.

@@ -123,7 +123,7 @@ func (r *restoreJob) forEach(ctx context.Context, entries []*restorer, step func
 			if failure == nil || ctx.Err() != nil {
 				return nil
 			}
-			text := clip(failure.Error(), min(maxTextBytes, maxEntryBytes/len(r.entries)))
+			text := oneLine(failure.Error(), min(maxTextBytes, maxEntryBytes/len(r.entries)))
 			return r.retry(ctx, func(ctx context.Context) error {
 				return r.update(ctx, func(own *argonv1.BackupJob) { own.Entries[e.index].Error = text })
 			})
@@ -182,7 +182,7 @@ func (r *restorer) notef(format string, args ...any) {
 }
 
 func (r *restorer) about(text string) string {
-	return clip(record.FormatSubject(cmp.Or(r.spec.GetSubject(), r.backup.GetSubject()))+": "+text, maxTextBytes)
+	return oneLine(record.FormatSubject(cmp.Or(r.spec.GetSubject(), r.backup.GetSubject()))+": "+text, maxTextBytes)
 }
 
 // load reads the entry's manifest and definition.

@@ -3,9 +3,9 @@ package restore
 import (
 	"iter"
 	"slices"
-	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
@@ -126,6 +126,5 @@ func addLost(lost []volume.Range, r volume.Range) []volume.Range {
 
 // describe makes an error, which may quote a hostile target, fit for a record.
 func describe(err error) string {
-	text := err.Error()
-	return strings.ToValidUTF8(text[:min(len(text), MaxProblemBytes)], "")
+	return fieldlimit.TruncateTo(err.Error(), MaxProblemBytes)
 }

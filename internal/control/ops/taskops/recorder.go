@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -113,7 +114,7 @@ func (r *Recorder) draft(ctx context.Context, p *ops.Parts, procedure string) *a
 // identify gives a draft its ID and its subject's name.
 func identify(t *argonv1.Task, subject string) {
 	t.Meta.Id = catalog.NewID()
-	t.Meta.Name, t.SubjectName = strings.ToLower(t.Meta.Id), clip(subject)
+	t.Meta.Name, t.SubjectName = strings.ToLower(t.Meta.Id), fieldlimit.TruncateTo(subject, maxTextBytes)
 	t.Description = strings.Replace(operations[t.GetProcedure()].title, "%s", t.GetSubjectName(), 1)
 }
 

@@ -3,13 +3,13 @@ package taskops
 import (
 	"cmp"
 	"fmt"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/ops"
@@ -28,22 +28,19 @@ const (
 	canceled  = argonv1.TaskState_TASK_STATE_CANCELED
 )
 
+// maxTextBytes limits each text in a task.
+const maxTextBytes = 500
+
 // end sets the outcome of a task.
 func end(t *argonv1.Task, state argonv1.TaskState, result string) {
-	t.State, t.Result, t.Cancelable = state, clip(result), false
+	t.State, t.Result, t.Cancelable = state, fieldlimit.TruncateTo(result, maxTextBytes), false
 	if state == succeeded {
 		t.Progress, t.DoneSteps = nil, t.GetTotalSteps()
 	}
 }
 
 func setProgress(t *argonv1.Task, phase string, done, total uint64) {
-	t.Progress = &argonv1.Progress{Phase: clip(phase), DoneBytes: done, TotalBytes: total}
-}
-
-// clip makes text from a client or a guest fit for a record.
-func clip(text string) string {
-	const maxBytes = 500
-	return strings.ToValidUTF8(text[:min(len(text), maxBytes)], "")
+	t.Progress = &argonv1.Progress{Phase: fieldlimit.TruncateTo(phase, maxTextBytes), DoneBytes: done, TotalBytes: total}
 }
 
 // advance returns a copy of a running task that reflects a state.
