@@ -14,6 +14,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	device "github.com/argon-cluster/argon/internal/volume"
@@ -243,6 +244,7 @@ func (rc *Reconciler) recordCreated(ctx context.Context, v *argonv1.Volume, req 
 // recordCreateFailure records why a replica cannot be created, unless that reason is already
 // recorded.
 func (rc *Reconciler) recordCreateFailure(ctx context.Context, v *argonv1.Volume, replicaID uint32, why string) {
+	why = fieldlimit.Truncate(why)
 	_, err := rc.updateReplica(ctx, v, replicaID, func(_ *argonv1.Volume, r *argonv1.Replica) error {
 		if r.GetReason() == why {
 			return reconcile.ErrStale

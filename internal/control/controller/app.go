@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
@@ -157,6 +158,7 @@ func (p *Planner) yieldsVolumes(g *argonv1.App, instances map[uint32]*argonv1.Ma
 }
 
 func (p *Planner) recordWait(g *argonv1.App, what string) {
+	what = fieldlimit.Truncate(what)
 	if what != g.GetWaitingFor() {
 		next := proto.CloneOf(g)
 		next.WaitingFor, next.Problem, next.UpdatePaused = what, "", false
@@ -414,6 +416,7 @@ func (p *Planner) isSettled(g *argonv1.App, m *argonv1.Machine) bool {
 // updateAppStatus updates an app's status when its reported problem changes or its rolling update
 // completes.
 func (p *Planner) updateAppStatus(g *argonv1.App, instances []*argonv1.Machine, problem string) {
+	problem = fieldlimit.Truncate(problem)
 	next := proto.CloneOf(g)
 	next.Problem, next.UpdatePaused, next.WaitingFor = problem, false, ""
 	if g.GetUpdating() && problem == "" && p.updateComplete(g, instances) {

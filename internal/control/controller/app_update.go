@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
 	"github.com/argon-cluster/argon/internal/control/workload"
@@ -132,7 +133,8 @@ func (p *Planner) rollBack(g *argonv1.App, failure *argonv1.FailedUpdate) error 
 // Planner.updateAppStatus clears that reason when the failed instance recovers.
 func (p *Planner) pauseUpdate(g *argonv1.App, failure *argonv1.FailedUpdate, problem string) {
 	next := proto.CloneOf(g)
-	next.UpdatePaused, next.WaitingFor, next.Problem = true, "", "update paused: "+join(failure.GetReason(), problem)
+	next.UpdatePaused, next.WaitingFor = true, ""
+	next.Problem = fieldlimit.Truncate("update paused: " + join(failure.GetReason(), problem))
 	if !g.GetFailedUpdate().GetRolledBack() {
 		next.FailedUpdate = failure
 	}

@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
@@ -89,7 +90,7 @@ func (p *Planner) failCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, why 
 
 func (p *Planner) setCheckpoint(c *argonv1.Checkpoint, state argonv1.CheckpointState, why string) {
 	next := proto.CloneOf(c)
-	next.State, next.Reason = state, why
+	next.State, next.Reason = state, fieldlimit.Truncate(why)
 	p.st.Checkpoints.Put(c.GetMeta().GetId(), next)
 	p.act(Action{Why: fmt.Sprintf("removing checkpoint %s", c.GetMeta().GetName()), Put: []proto.Message{next}})
 }

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/apiview"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -102,7 +103,7 @@ func (l Leader) deliver(ctx context.Context, st *catalog.State, n *argonv1.Notif
 		l.Parts.Log.Warn("failed to send notification", "notifier", n.GetMeta().GetName(), "err", err)
 		d.failures++
 		d.retryAt = now.Add(backoff.Exponential{Initial: interval, Max: maxRetryPause}.After(d.failures))
-		d.problem, d.unsaved = err.Error(), true
+		d.problem, d.unsaved = fieldlimit.Truncate(err.Error()), true
 	}
 }
 

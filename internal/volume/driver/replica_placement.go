@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
@@ -296,5 +297,5 @@ func (p Pass) setReplica(r *argonv1.Replica, state argonv1.ReplicaState, reason 
 	if r.GetState() == state {
 		return
 	}
-	r.State, r.Reason, r.Since = state, reason, timestamppb.New(p.Now)
+	r.State, r.Reason, r.Since = state, fieldlimit.Truncate(reason), timestamppb.New(p.Now)
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
 )
@@ -277,7 +278,7 @@ func setState(r *argonv1.Replica, s argonv1.ReplicaState, reason string, now tim
 	if r.GetState() == s {
 		return
 	}
-	r.State, r.Reason, r.Since = s, reason, timestamppb.New(now)
+	r.State, r.Reason, r.Since = s, fieldlimit.Truncate(reason), timestamppb.New(now)
 }
 
 // inSyncMembers lists the in-sync set.
