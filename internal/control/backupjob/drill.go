@@ -61,7 +61,10 @@ func (r *restorer) createProject(ctx context.Context) error {
 	}
 	return r.addProject(ctx, &argonv1.Project{
 		Meta: &argonv1.Meta{Name: r.to.GetProject(), Labels: map[string]string{backups.LabelDrill: r.id}},
-		Spec: &argonv1.ProjectSpec{Description: "Temporary project of backup job " + r.spec.GetMeta().GetName()},
+		Spec: &argonv1.ProjectSpec{
+			Description: "Temporary project of backup job " + r.spec.GetMeta().GetName(),
+			Quota:       proto.CloneOf(st.ProjectByKey(r.entry().GetSubject().GetProject()).GetSpec().GetQuota()),
+		},
 	})
 }
 

@@ -194,3 +194,14 @@ func TestPartialVerificationKeepsWarning(t *testing.T) {
 	partial.Entries = []*argonv1.BackupJobEntry{{BackupId: "intact"}}
 	expect(t, Warnings(st, at(3)), func(w apiview.Warning) string { return w.Key }, "backup-failed/verify/t")
 }
+
+func TestTenantJobsDisplaceNoOthers(t *testing.T) {
+	st := testState()
+	putJob(st, "db", record.JobFailed)
+	for range keptJobs + 1 {
+		putJob(st, "db", record.JobSucceeded).Restricted = true
+	}
+	if old := OldJobs(st); len(old) != 1 || !old[0].GetRestricted() {
+		t.Errorf("got the old jobs %v, want one job of the tenant", old)
+	}
+}

@@ -26,7 +26,10 @@ const Never = "never"
 
 const (
 	// keptJobs is the number of finished jobs that are kept besides those that report a current status.
+	// The jobs that the members of a project start are counted separately for each project.
 	keptJobs = 200
+	// MaxTenantRecords limits the job records of a project's members until the leader deletes the old ones.
+	MaxTenantRecords = 2 * keptJobs
 	// tenantJobs is the number of manual backups that one project may run on a target at once. They have
 	// their own slots, so that a tenant cannot delay a policy.
 	tenantJobs = 2
@@ -154,7 +157,19 @@ func OldJobs(st *catalog.State) []*argonv1.BackupJob {
 	slices.SortStableFunc(old, func(a, b *argonv1.BackupJob) int {
 		return cmp.Compare(a.GetMeta().GetRevision(), b.GetMeta().GetRevision())
 	})
-	return old[:max(0, len(old)-keptJobs)]
+	byProject := map[string][]*argonv1.BackupJob{}
+	for _, j := range old {
+		var projectID string // It stays empty for the jobs of admins, policies and removed projects.
+		if j.GetRestricted() {
+			projectID = st.ProjectByKey(j.GetSubject().GetProject()).GetMeta().GetId()
+		}
+		byProject[projectID] = append(byProject[projectID], j)
+	}
+	var excess []*argonv1.BackupJob
+	for _, jobs := range byProject {
+		excess = append(excess, jobs[:max(0, len(jobs)-keptJobs)]...)
+	}
+	return excess
 }
 
 // slot is a resource of which only limit jobs may hold a unit.

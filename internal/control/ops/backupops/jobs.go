@@ -38,21 +38,36 @@ func submit(ctx context.Context, p *ops.Parts, t *argonv1.BackupTarget, j *argon
 }
 
 func checkAdmissible(st *catalog.State, j *argonv1.BackupJob) error {
-	restores, own := j.GetType() == record.JobRestore || j.GetType() == record.JobRecover, 0
+	restores := j.GetType() == record.JobRestore || j.GetType() == record.JobRecover || j.GetType() == record.JobDrill
 	for other := range st.BackupJobs.Values() {
-		if !record.JobActive(other) {
-			continue
-		}
-		if restores && backups.PurposeOf(other) == backups.PurposeOf(j) {
+		if restores && record.JobActive(other) && backups.PurposeOf(other) == backups.PurposeOf(j) {
 			return ops.Errorf(ops.ReasonBusy, "a %s is already in progress", backups.Describe(j)).
 				Suggest(ops.Remedy(ops.ActionShow, catalog.KindBackupJob, other.GetMeta().GetName()))
 		}
-		if other.GetRestricted() && other.GetSubject().GetProject() == j.GetSubject().GetProject() {
-			own++
+	}
+	if !j.GetRestricted() {
+		return nil
+	}
+	return checkTenantLimits(st, j.GetSubject().GetProject())
+}
+
+func checkTenantLimits(st *catalog.State, project string) error {
+	var records, active int
+	for j := range st.BackupJobs.Values() {
+		if !j.GetRestricted() || j.GetSubject().GetProject() != project {
+			continue
+		}
+		records++
+		if record.JobActive(j) {
+			active++
 		}
 	}
-	if j.GetRestricted() && own >= maxTenantJobs {
-		return ops.Errorf(ops.ReasonTooMany, "the project already has %d active backup jobs: wait for them, or cancel some", own)
+	switch {
+	case active >= maxTenantJobs:
+		return ops.Errorf(ops.ReasonTooMany,
+			"the project already has %d active backup jobs: wait for them, or cancel some", active)
+	case records >= backups.MaxTenantRecords:
+		return ops.Errorf(ops.ReasonTooMany, "the project has started too many backup jobs: try again in a minute")
 	}
 	return nil
 }
