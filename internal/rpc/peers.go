@@ -205,10 +205,6 @@ type remoteImages struct {
 	client argonv1connect.ImageServiceClient
 }
 
-func (r remoteImages) ImportImage(ctx context.Context) (ops.PeerStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse], error) {
-	return forwardBidiStream(ctx, r.self, r.client.ImportImage)
-}
-
 func (r remoteImages) FetchImage(ctx context.Context, req *argonv1.FetchImageRequest) (ops.PeerResponses[argonv1.FetchImageResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.FetchImage)
 }

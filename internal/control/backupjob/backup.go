@@ -1,17 +1,12 @@
 package backupjob
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"math/rand/v2"
-	"slices"
 	"sync"
 
 	"github.com/dustin/go-humanize"
@@ -23,9 +18,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 	"github.com/argon-cluster/argon/internal/host/panics"
-	"github.com/argon-cluster/argon/internal/image"
 )
 
 // backUp executes a backup job.
@@ -179,7 +173,7 @@ func (u uploader) uploadImage(ctx context.Context, i *argonv1.Image, base *argon
 	}
 	u.meter.add(0, size)
 	return u.uploadStream(ctx, func(ctx context.Context, to io.Writer) error {
-		if err := u.copyImage(ctx, i, to); err != nil {
+		if err := imageops.Copy(ctx, u.Parts, i, to); err != nil {
 			return ops.Errorf(ops.ReasonUnavailable, "read image %s: %w", i.GetMeta().GetName(), err)
 		}
 		return nil
@@ -204,43 +198,3 @@ func (u uploader) uploadStream(ctx context.Context, produce func(context.Context
 type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
-
-// copyImage reads an image from a random server that has it, so that a retry can avoid a corrupt copy.
-func (j *job) copyImage(ctx context.Context, i *argonv1.Image, to io.Writer) error {
-	copies := slices.DeleteFunc(slices.Clone(i.GetCopies()), func(c *argonv1.ImageCopy) bool {
-		return !c.GetReady() || !placement.Alive(j.View.State(), c.GetServerId())
-	})
-	if len(copies) == 0 {
-		return errors.New("no live server has a copy")
-	}
-	sum, next := sha256.New(), int64(0)
-	zeros := readerFunc(func(p []byte) (int, error) { clear(p); return len(p), nil })
-	write := func(off int64, data []byte) error {
-		if off < next || off > int64(i.GetSizeBytes())-int64(len(data)) {
-			return fmt.Errorf("received data at the invalid offset %d", off)
-		}
-		n, err := io.Copy(io.MultiWriter(to, sum), io.MultiReader(io.LimitReader(zeros, off-next), bytes.NewReader(data)))
-		next += n
-		return err
-	}
-	err := j.fetchImage(ctx, copies[rand.N(len(copies))].GetServerId(), i.GetMeta().GetId(), write)
-	if err == nil {
-		err = write(int64(i.GetSizeBytes()), nil)
-	}
-	if err == nil && hex.EncodeToString(sum.Sum(nil)) != i.GetSha256() {
-		return image.ErrChecksum
-	}
-	return err
-}
-
-func (j *job) fetchImage(ctx context.Context, serverID, id string, write func(off int64, data []byte) error) error {
-	if serverID == j.ServerID {
-		return j.Images.Send(ctx, id, write)
-	}
-	there, err := j.Peers.Images(serverID)
-	if err != nil {
-		return err
-	}
-	responses, err := there.FetchImage(ctx, &argonv1.FetchImageRequest{Id: id})
-	return ops.CopyResponses(responses, err, func(r *argonv1.FetchImageResponse) error { return write(int64(r.GetOffset()), r.GetData()) })
-}

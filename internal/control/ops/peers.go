@@ -51,7 +51,6 @@ type ServerPeer interface {
 
 // ImagePeer runs image operations on another server.
 type ImagePeer interface {
-	ImportImage(ctx context.Context) (PeerStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse], error)
 	FetchImage(ctx context.Context, req *argonv1.FetchImageRequest) (PeerResponses[argonv1.FetchImageResponse], error)
 	CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBootRequest) (*argonv1.CheckXenBootResponse, error)
 }

@@ -70,13 +70,9 @@ func (s Images) ImportImage(ctx context.Context, stream importStream) error {
 		req.Architectures = []argonv1.Architecture{a}
 	}
 	if name, ok := strings.CutPrefix(req.URL, image.ClusterScheme); ok {
-		file, at, err := openApp(s.Parts, st, name)
+		file, err := openApp(ctx, s.Parts, st, name)
 		if err != nil {
 			return err
-		}
-		if at != "" {
-			ctx = ops.Pin(ctx, catalog.KindImage, catalog.Named(&st.Images, name).GetMeta())
-			return forwardImport(ctx, s.Parts, stream, header, at)
 		}
 		defer file.Close()
 		req.URL, req.Data = "", file
