@@ -56,6 +56,8 @@ type API struct {
 	watchers peerlimit.Counter
 	// fileRequests counts the requests that read files from backups.
 	fileRequests peerlimit.Counter
+	// parsing holds each user's share of parseBudget that is in use.
+	parsing peerlimit.Counter
 	// simulating is set while a what-if simulation runs.
 	simulating atomic.Bool
 }

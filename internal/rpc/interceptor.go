@@ -28,6 +28,11 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			err = checkRequest(ctx, req.Peer(), c.request)
 		}
 		if err == nil {
+			var cost int
+			cost, err = i.api.beginParsing(ctx, c)
+			defer i.api.parsing.Release(c.user, cost)
+		}
+		if err == nil {
 			ctx = pinRequest(ctx, c.request)
 			err = panics.Catch(func() (err error) {
 				res, err = next(ctx, req)
@@ -55,13 +60,16 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
 		c := i.api.begin(ctx, conn.Spec().Procedure, nil)
 		if c.err = i.api.authorize(ctx, c.procedure); c.err == nil {
-			checked := &checkedStream{conn, ctx, func(first any) error {
+			var cost int
+			defer func() { i.api.parsing.Release(c.user, cost) }()
+			checked := &checkedStream{conn, ctx, func(first any) (err error) {
 				c.request = first
 				if err := i.api.authorizeObject(ctx, c.procedure, first); err != nil {
 					return err
 				}
 				i.api.audit(ctx, c.opening())
-				return nil
+				cost, err = i.api.beginParsing(ctx, c)
+				return err
 			}}
 			c.err = panics.Catch(func() error { return next(ctx, checked) })
 		} else if c.user != "" {

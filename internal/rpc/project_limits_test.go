@@ -32,3 +32,18 @@ func TestOversizedRecordCannotGrowButCanBeRemoved(t *testing.T) {
 	editor.fails("limit 256 KiB", "CreateSnapshot", snapshot, strings.Repeat("x", 1000))
 	editor.ok("RemoveVolume", `{"name": "db"}`)
 }
+
+func TestConcurrentParsesAreLimited(t *testing.T) {
+	w := newTenants(t)
+	editor, files := w.member("editor", authz.Editor, "shop"), manifest("{kind: network, name: back}")
+	w.api.parsing.Acquire("editor", parseBudget, parseBudget)
+	for _, method := range []string{"PlanApply", "Apply", "CreateMachine", "SetCloudInit", "ConvertMachineDefinition"} {
+		editor.fails("too many of your requests", method, "{}")
+	}
+	editor.ok("ListVolumes", "{}")
+	w.member("other", authz.Editor, "shop").ok("PlanApply", "%s", files)
+	w.api.parsing.Release("editor", minParseCost)
+	for _, method := range []string{"PlanApply", "Apply", "PlanApply"} { // Each call must release its share.
+		editor.ok(method, "%s", files)
+	}
+}
