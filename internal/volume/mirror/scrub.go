@@ -46,6 +46,8 @@ type scrubState struct {
 	repaired        uint64
 	unresolvedCount uint64
 	flushed         bool
+	// announced is set if damage in the batch at the cursor has been queued for the catalog.
+	announced bool
 }
 
 const (
@@ -69,6 +71,9 @@ func (c *Core) tryScrub() {
 		return // The last region differs between replicas until all have been resized.
 	}
 	if s.number == 0 || s.busy || s.repairing > 0 || s.flushed || c.now < s.next || !c.setIsStable() || c.anyRole(syncing) || c.rollback.due(c.volume) {
+		return
+	}
+	if slices.ContainsFunc(c.facts, func(f fact) bool { return f.repairing }) {
 		return
 	}
 	s.busy = true
@@ -233,7 +238,34 @@ func (c *Core) compareSums(o *op) {
 	if s.number == 0 {
 		return
 	}
-	s.cursor = o.off + o.len
+	regions := c.regionSums(o)
+	if !s.announced && slices.ContainsFunc(regions, isRepairable) {
+		// A backup may have read the damaged data, and a repair erases the evidence. Commit a new history ID
+		// first, and then compare the batch again.
+		s.announced = true
+		c.record(fact{repairing: true})
+		return
+	}
+	s.cursor, s.announced = o.off+o.len, false
+	for i, sums := range regions {
+		s.compared++
+		off := o.off + int64(i)*c.cfg.Grain
+		switch good, bad, v := verdict(sums); v {
+		case repairable:
+			c.repair(off, min(c.cfg.Grain, o.off+o.len-off), good, bad)
+		case scrubUnresolved:
+			c.noteUnresolved(off, s.view)
+		}
+	}
+}
+
+func isRepairable(sums map[uint32]wire.Sum) bool {
+	_, _, v := verdict(sums)
+	return v == repairable
+}
+
+// regionSums returns the checksums of each region in a batch, by replica ID.
+func (c *Core) regionSums(o *op) (regions []map[uint32]wire.Sum) {
 	answers := map[uint32][]wire.Sum{}
 	for _, p := range c.peers {
 		// Ignore a replica that has left the in-sync set without responding, or that no longer has
@@ -247,15 +279,9 @@ func (c *Core) compareSums(o *op) {
 		for id, list := range answers {
 			sums[id] = list[i]
 		}
-		s.compared++
-		off := o.off + i*c.cfg.Grain
-		switch good, bad, v := verdict(sums); v {
-		case repairable:
-			c.repair(off, min(c.cfg.Grain, o.off+o.len-off), good, bad)
-		case scrubUnresolved:
-			c.noteUnresolved(off, s.view)
-		}
+		regions = append(regions, sums)
 	}
+	return regions
 }
 
 func (c *Core) noteUnresolved(off int64, view *argonv1.Snapshot) {
@@ -337,7 +363,7 @@ func (c *Core) repair(off, n int64, good, bad []uint32) {
 	}
 	o.read = func(o *op) { c.repairRead(o, bad, view) }
 	c.scrub.repairing++
-	c.record(fact{repairing: true})
+	c.record(fact{repairing: true}) // Another backup may have started since the damage was announced.
 	o.then = func(o *op) {
 		c.scrub.repairing--
 		switch {

@@ -106,7 +106,7 @@ func TestScrubOfHolesIsNotPaced(t *testing.T) {
 }
 
 // TestRepairingIsThin checks that a repaired region uses no more space than the good copy, because
-// zero pages are sent as holes.
+// zero pages are sent as holes. It also checks that the new history ID is committed before the repair.
 func TestRepairingIsThin(t *testing.T) {
 	v := testVolume(inSyncState, inSyncState)
 	v.Scrub = &argonv1.Scrub{Requested: 1}
@@ -122,6 +122,14 @@ func TestRepairingIsThin(t *testing.T) {
 	for len(todo) > 0 {
 		e := todo[0]
 		todo = todo[1:]
+		if e.Propose != nil && !slices.ContainsFunc(todo, func(e Effect) bool { return e.Send }) {
+			v = proto.CloneOf(v)
+			v.Generation++
+			applyUpdates(v, *e.Propose, time.Time{})
+			todo = append(todo, c.Committed(0, v)...)
+		} else if e.Propose != nil { // The catalog is slower than the replicas.
+			todo = append(todo, e)
+		}
 		if !e.Send {
 			continue
 		}
@@ -134,6 +142,9 @@ func TestRepairingIsThin(t *testing.T) {
 			copy(e.Data, wire.AppendSums(nil, slices.Repeat([]wire.Sum{{State: state, Sum: [16]byte{byte(e.Peer)}}}, len(e.Data)/wire.SumSize)))
 		case wire.Write, wire.WriteThin:
 			repaired = append(repaired, e.Verb)
+			if v.GetHistoryId() == 0 {
+				t.Error("a crash now would let the next backup inherit the corrupt data")
+			}
 		}
 		todo = append(todo, slices.Clone(c.Reply(0, e.Peer, e.Session, e.ID, wire.Info{}, nil))...)
 	}
