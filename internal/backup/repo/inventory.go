@@ -74,32 +74,37 @@ func (r *Repository) recordRemoval(ctx context.Context, id string) error {
 	return err
 }
 
-// completeInventory adds the missing entries of the scanned backups. It returns an error if the inventory
-// itself was missing, because manifests could then be missing unnoticed.
-func (p *pruner) completeInventory(ctx context.Context) error {
+// completeInventory adds the missing entries of the scanned backups. It returns the time at which the
+// inventory was created, or the zero time if it has only now created the inventory.
+func (p *pruner) completeInventory(ctx context.Context) (created time.Time, _ error) {
 	in, err := p.readInventory(ctx)
 	if err != nil {
-		return err
+		return time.Time{}, err
 	}
 	for id := range p.scanned {
 		if in.has(entryName(id)) {
 			continue
 		}
 		if err := p.backend.Put(ctx, entryName(id), nil); err != nil && !errors.Is(err, backend.ErrFull) {
-			return fmt.Errorf("add backup %s to the inventory: %w", id, err)
+			return time.Time{}, fmt.Errorf("add backup %s to the inventory: %w", id, err)
 		}
 	}
 	if in.has(inventoryMarker) {
-		return nil
+		return in[inventoryMarker], nil
 	}
 	if len(p.scanned)+len(in) == 0 && p.result.StoredBytes > 0 {
-		return damagedf("the repository has chunks, but neither manifests nor an inventory")
+		return time.Time{}, damagedf("the repository has chunks, but neither manifests nor an inventory")
 	}
 	if err := p.backend.Put(ctx, inventoryMarker, nil); err != nil {
-		return fmt.Errorf("create the inventory: %w", err)
+		return time.Time{}, fmt.Errorf("create the inventory: %w", err)
 	}
-	return errors.New("created the repository's missing inventory, and deleted no chunk: " +
-		"check that all backups are listed, and prune again")
+	return time.Time{}, nil
+}
+
+// inventoryIsNew reports whether the unused chunks must be kept for now, because they may belong to manifests
+// that were already missing when the inventory was created. Both times are on the target's clock.
+func (p *pruner) inventoryIsNew(created, now time.Time) bool {
+	return created.IsZero() || p.oldestUnused.Before(created) && max(now.Sub(created), 0) < p.options.InventoryGrace
 }
 
 // trimInventory deletes the entries and tombstones of the backups that were removed long ago.

@@ -40,7 +40,7 @@ func TestPruneSparesMissingBackups(t *testing.T) {
 			incremental(t, r, nil, []byte("other"))
 			b := must(backUp(t.Context(), r, id, WriteOptions{}, sourceOf(data)))
 			reveal := hide(t, r, missing...)
-			if _, err := r.Prune(t.Context(), PruneOptions{}); err == nil {
+			if result, err := r.Prune(t.Context(), PruneOptions{}); err == nil && !result.NewInventory {
 				t.Error("the prune reported no problem")
 			}
 			reveal()
@@ -55,7 +55,7 @@ func TestMissingBackupIsDamagedUntilRemoved(t *testing.T) {
 	r, _ := newRepository(t)
 	id := incremental(t, r, nil, []byte("data")).GetId()
 	hide(t, r, "inventory")
-	_, _ = r.Prune(t.Context(), PruneOptions{})
+	must(r.Prune(t.Context(), PruneOptions{}))
 	hide(t, r, backupsDir)
 	if _, unreadable, _ := r.List(t.Context()); len(unreadable) != 1 || verify(t, r).Damaged[id] == nil {
 		t.Error("a listing or a verification ignores the missing manifest")

@@ -51,6 +51,8 @@ type PruneOptions struct {
 	DryRun bool
 	// Wait is how long to wait for running backups and restores.
 	Wait time.Duration
+	// InventoryGrace is how old the inventory must be before chunks that predate it are deleted.
+	InventoryGrace time.Duration
 	// Progress, if not nil, receives the current phase and its progress in bytes. It must be safe for
 	// concurrent use.
 	Progress func(phase string, done, total int64)
@@ -59,8 +61,10 @@ type PruneOptions struct {
 // PruneResult describes the outcome of Prune.
 type PruneResult struct {
 	FreedBytes, StoredBytes int64
-	// DeferredBytes is the size of the unused chunks that were kept because of open sessions.
+	// DeferredBytes is the size of the unused chunks that were kept because of open sessions or, if
+	// NewInventory is set, because the inventory was created too recently.
 	DeferredBytes int64
+	NewInventory  bool
 }
 
 // Prune removes backups and deletes the chunks that no backup uses. It deletes no chunk while any
@@ -96,6 +100,8 @@ type pruner struct {
 	used    tagSet
 	scanned map[string]bool
 	pages   map[chunkID]bool
+	// oldestUnused is the earliest modification time of an unused chunk.
+	oldestUnused time.Time
 }
 
 func (p *pruner) run(ctx context.Context) error {
@@ -107,14 +113,16 @@ func (p *pruner) run(ctx context.Context) error {
 	if err != nil || p.options.DryRun {
 		return err
 	}
-	if err := p.completeInventory(ctx); err != nil {
+	created, err := p.completeInventory(ctx)
+	if err != nil {
 		return err
 	}
 	list, err := p.publish(ctx, &unused)
 	if err != nil {
 		return fmt.Errorf("publish the list of unused chunks: %w", err)
 	}
-	idle, err := p.awaitSessions(ctx, list.Modified, len(unused) > 0)
+	p.result.NewInventory = len(unused) > 0 && p.inventoryIsNew(created, list.Modified)
+	idle, err := p.awaitSessions(ctx, list.Modified, len(unused) > 0 && !p.result.NewInventory)
 	if idle {
 		err = p.mark(ctx)
 	} else {
@@ -156,6 +164,9 @@ func (p *pruner) findUnused(ctx context.Context) (unused tagSet, size int64, err
 	err = p.backend.List(ctx, chunksDir, func(o backend.Object) error {
 		p.result.StoredBytes += o.Size
 		if c, ok := parseCopy(o.Name); ok && !p.used.hasAnyCopy(c.id) && len(unused) < maxTags {
+			if len(unused) == 0 || o.Modified.Before(p.oldestUnused) {
+				p.oldestUnused = o.Modified
+			}
 			unused, size = append(unused, c.tag()), size+o.Size
 		}
 		return nil

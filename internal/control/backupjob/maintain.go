@@ -21,6 +21,8 @@ import (
 const (
 	// A prune waits this long for running backups before it leaves the unused chunks to the next one.
 	manualPruneWait, scheduledPruneWait = 30 * time.Second, 6 * time.Hour
+	// inventoryGrace is how long scheduled prunes wait for the manifests that a new inventory may have missed.
+	inventoryGrace = 7 * 24 * time.Hour
 	// maxDamagedIDs bounds the size of a target's record.
 	maxDamagedIDs = 10_000
 )
@@ -100,7 +102,7 @@ func (j *job) prune(ctx context.Context) (string, error) {
 	}
 	o := repo.PruneOptions{Remove: expired, DryRun: j.spec.GetDryRun(), Wait: manualPruneWait, Progress: j.meter.set}
 	if j.spec.GetStartedBy() == scheduler {
-		o.Wait = scheduledPruneWait
+		o.Wait, o.InventoryGrace = scheduledPruneWait, inventoryGrace
 	}
 	result, err := j.repo.Prune(ctx, o)
 	if err != nil {
@@ -113,7 +115,10 @@ func (j *job) prune(ctx context.Context) (string, error) {
 		}
 		return fmt.Sprintf("would remove %s and free up to %s", count, freed), nil
 	}
-	if result.DeferredBytes > 0 {
+	if result.NewInventory {
+		j.warnf("kept %s of unused chunks, because the repository's inventory is new: "+
+			"if all backups are listed, prune again to free them now", humanize.IBytes(uint64(result.DeferredBytes)))
+	} else if result.DeferredBytes > 0 {
 		j.warnf("a later prune will free up to %s, because a backup or a restore is running or was interrupted recently", humanize.IBytes(uint64(result.DeferredBytes)))
 	}
 	return fmt.Sprintf("removed %s and freed %s; the target holds %s", count, freed, humanize.IBytes(uint64(result.StoredBytes))),
