@@ -22,12 +22,24 @@ export const sessionEnded = signal(false);
 export interface CallOptions {
   project?: string;
   signal?: AbortSignal;
+  /** Makes the call fail if a name in the request now belongs to another object. See pinned. */
+  pin?: string;
 }
+
+/** Returns an object's name, and the value of the Argon-Pin header that binds the name to the object. */
+export const pinned = (kind: string, { name, id }: { name: string; id: string }) => ({
+  name,
+  pin: `${kind}/${name}=${id}`,
+});
 
 const transport = createConnectTransport({ baseUrl: "/", useBinaryFormat: true });
 
-function headers(token: string, project?: string) {
-  return { ...(token && { "Argon-Session": token }), ...(project && { "Argon-Project": project }) };
+function headers(token: string, { project, pin }: CallOptions) {
+  return {
+    ...(token && { "Argon-Session": token }),
+    ...(project && { "Argon-Project": project }),
+    ...(pin && { "Argon-Pin": pin }),
+  };
 }
 
 export const errorDetail = (error: unknown) => ConnectError.from(error).findDetails(ErrorDetailSchema).at(0);
@@ -60,7 +72,7 @@ export async function call<I extends DescMessage, O extends DescMessage>(
 ): Promise<MessageShape<O>> {
   const token = sessionToken();
   try {
-    return (await transport.unary(method, options.signal, undefined, headers(token, options.project), request)).message;
+    return (await transport.unary(method, options.signal, undefined, headers(token, options), request)).message;
   } catch (error) {
     detectSessionEnd(error, token);
     throw error;
@@ -76,7 +88,7 @@ export async function* stream<I extends DescMessage, O extends DescMessage>(
   const token = sessionToken();
   const input = createAsyncIterable([request]);
   try {
-    yield* (await transport.stream(method, options.signal, undefined, headers(token, options.project), input)).message;
+    yield* (await transport.stream(method, options.signal, undefined, headers(token, options), input)).message;
   } catch (error) {
     detectSessionEnd(error, token);
     throw error;

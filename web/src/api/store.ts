@@ -1,5 +1,5 @@
 import { batch, computed, signal } from "@preact/signals";
-import { backOff, errorText, stream } from "@/api/client";
+import { backOff, errorText, pinned, stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { hasRoles, refreshIdentity } from "@/api/session";
 import { type ProjectView } from "@/gen/argon/v1/access_service_pb";
@@ -32,6 +32,7 @@ export interface Named {
   name: string;
   project: string;
   meta: Meta;
+  pin: string;
 }
 
 /** A watched object: the catalog record, and the view with the fields that the server derives from it. */
@@ -47,7 +48,10 @@ class Collection<View, Rec extends { meta?: Meta }> {
   private published = signal(new Map(this.staged));
   private sorted = computed(() => [...this.published.value.values()].sort((a, b) => compare(a.name, b.name)));
 
-  constructor(private recordOf: (view: View) => Rec | undefined) {}
+  constructor(
+    private catalogKind: string,
+    private recordOf: (view: View) => Rec | undefined,
+  ) {}
 
   get all() {
     return this.sorted.value;
@@ -74,7 +78,14 @@ class Collection<View, Rec extends { meta?: Meta }> {
     const record = this.recordOf(view);
     if (!record?.meta) return;
     const { meta } = record;
-    this.staged.set(id, { id, name: meta.name, project: meta.project || "default", meta, view, record });
+    this.staged.set(id, {
+      id,
+      ...pinned(this.catalogKind, meta),
+      project: meta.project || "default",
+      meta,
+      view,
+      record,
+    });
     this.dirty = true;
   }
 
@@ -95,20 +106,20 @@ class Collection<View, Rec extends { meta?: Meta }> {
 
 /** Every object that the user may read, by the cases of WatchedObject.view. */
 export const live = {
-  machine: new Collection((v: MachineView) => v.machine),
-  app: new Collection((v: AppView) => v.app),
-  share: new Collection((v: ShareView) => v),
-  volume: new Collection((v: VolumeView) => v.volume),
-  image: new Collection((v: Image) => v),
-  checkpoint: new Collection((v: CheckpointView) => v.checkpoint),
-  network: new Collection((v: NetworkView) => v.network),
-  floatingIp: new Collection((v: FloatingIPView) => v.floatingIp),
-  firewallRule: new Collection((v: FirewallRuleView) => v.rule),
-  secret: new Collection((v: SecretView) => v.secret),
-  server: new Collection((v: ServerView) => v.server),
-  store: new Collection((v: StoreView) => v.store),
-  project: new Collection((v: ProjectView) => v.project),
-  task: new Collection((v: Task) => v),
+  machine: new Collection("machine", (v: MachineView) => v.machine),
+  app: new Collection("app", (v: AppView) => v.app),
+  share: new Collection("app", (v: ShareView) => v),
+  volume: new Collection("volume", (v: VolumeView) => v.volume),
+  image: new Collection("image", (v: Image) => v),
+  checkpoint: new Collection("checkpoint", (v: CheckpointView) => v.checkpoint),
+  network: new Collection("network", (v: NetworkView) => v.network),
+  floatingIp: new Collection("floating-ip", (v: FloatingIPView) => v.floatingIp),
+  firewallRule: new Collection("firewall-rule", (v: FirewallRuleView) => v.rule),
+  secret: new Collection("secret", (v: SecretView) => v.secret),
+  server: new Collection("server", (v: ServerView) => v.server),
+  store: new Collection("store", (v: StoreView) => v.store),
+  project: new Collection("project", (v: ProjectView) => v.project),
+  task: new Collection("task", (v: Task) => v),
 };
 
 export type Live<Kind extends keyof typeof live> = (typeof live)[Kind]["all"][number];

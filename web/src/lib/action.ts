@@ -79,6 +79,8 @@ export interface Action {
 export type Actions = (Action | false | undefined)[];
 
 interface UnaryAction<I extends DescMessage, O extends DescMessage> extends Omit<Action, "run" | "method"> {
+  /** Keeps the action on the object that the user chose, even if its name is reused while the dialog is open. */
+  pin?: string;
   request(values: Values, submission: Submission): MessageInitShape<I> | Promise<MessageInitShape<I>>;
   done?(response: MessageShape<O>, values: Values): ComponentChildren | void;
 }
@@ -93,7 +95,7 @@ export function action<I extends DescMessage, O extends DescMessage>(
     method,
     async run(values, submission) {
       const project = isProjectScoped(method) ? values.project : undefined;
-      const response = await call(method, await spec.request(values, submission), { project });
+      const response = await call(method, await spec.request(values, submission), { project, pin: spec.pin });
       (response as { warnings?: string[] }).warnings?.forEach((warning) => toast(warning, "warn"));
       return spec.done?.(response, values);
     },
@@ -103,14 +105,16 @@ export function action<I extends DescMessage, O extends DescMessage>(
 interface Subject {
   name: string;
   project?: string;
+  pin?: string;
 }
 
 /** Returns the defaults for an action with the command "argon NOUN VERB NAME". */
-export function on({ name, project }: Subject, label: string, command: string) {
+export function on({ name, project, pin }: Subject, label: string, command: string) {
   return {
     label,
     title: `${label}: ${name}`,
     project,
+    pin,
     command: () => [...command.split(" "), name],
     request: () => ({ name }),
   };

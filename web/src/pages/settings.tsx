@@ -1,3 +1,4 @@
+import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { clusterStatus, serverName } from "@/api/store";
 import { type Notifier } from "@/gen/argon/v1/notifier_service_pb";
@@ -151,7 +152,7 @@ function Notifiers() {
                 }),
                 action(
                   rpc.notifier.removeNotifier,
-                  removal(meta, "notifier", "Warnings are no longer sent to this destination."),
+                  removal(pinned("notifier", meta), "notifier", "Warnings are no longer sent to this destination."),
                 ),
               ]
             : []

@@ -21,9 +21,9 @@ const currentPassword = (user: string): Field => ({
   when: () => user === userName() && identity.value?.user?.hasPassword,
 });
 
-export const setPassword = (user: string) =>
+export const setPassword = (user: string, pin?: string) =>
   action(rpc.auth.setPassword, {
-    ...on({ name: user }, "Set password", "user password"),
+    ...on({ name: user, pin }, "Set password", "user password"),
     description: "The user's other sessions end.",
     fields: {
       current: currentPassword(user),
@@ -33,9 +33,9 @@ export const setPassword = (user: string) =>
     done: reloadAccount,
   });
 
-export const disableTotp = (user: string) =>
+export const disableTotp = (user: string, pin?: string) =>
   action(rpc.auth.setTotp, {
-    ...on({ name: user }, "Disable TOTP", "user totp --disable"),
+    ...on({ name: user, pin }, "Disable TOTP", "user totp --disable"),
     danger: "The password alone will be enough to log in.",
     fields: { current: currentPassword(user) },
     request: (v) => ({ user, currentPassword: v.current }),

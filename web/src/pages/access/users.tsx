@@ -1,3 +1,4 @@
+import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { userName } from "@/api/session";
 import { live, names } from "@/api/store";
@@ -31,10 +32,11 @@ const userSpec = (v: Values) => ({ displayName: v.display_name, groups: lines(v.
 
 function userActions({ user }: UserView, groups: string[]): Actions {
   const name = user?.meta?.name ?? "";
+  const subject = pinned("user", user!.meta!);
   const other = name !== userName();
   return [
     action(rpc.access.setUser, {
-      ...on({ name }, "Edit", "user set"),
+      ...on(subject, "Edit", "user set"),
       edit: true,
       fields: {
         ...userFields(groups, user?.spec),
@@ -43,12 +45,12 @@ function userActions({ user }: UserView, groups: string[]): Actions {
       command: (v) => ["user", "set", name, ...removalFlags("--remove-group", user?.spec?.groups, v.groups)],
       request: (v, { changed }) => ({ name, spec: userSpec(v), updateMask: { paths: changed } }),
     }),
-    !user?.oidc && setPassword(name),
-    other && user?.totpEnabled && disableTotp(name),
+    !user?.oidc && setPassword(name, subject.pin),
+    other && user?.totpEnabled && disableTotp(name, subject.pin),
     action(
       rpc.access.removeUser,
       removal(
-        { name },
+        subject,
         "user",
         "The user's roles, sessions, API tokens and client certificates are revoked." +
           (user?.oidc
@@ -104,10 +106,11 @@ const oidcGroups: Field = {
 
 function groupActions({ group, members }: GroupView): Actions {
   const name = group?.meta?.name ?? "";
+  const subject = pinned("group", group!.meta!);
   const mapped = group?.spec?.oidcGroups;
   return [
     action(rpc.access.setGroup, {
-      ...on({ name }, "Edit", "group set"),
+      ...on(subject, "Edit", "group set"),
       edit: true,
       fields: { oidc: { ...oidcGroups, value: mapped } },
       command: (v) => ["group", "set", name, ...removalFlags("--remove-oidc-group", mapped, v.oidc)],
@@ -115,7 +118,7 @@ function groupActions({ group, members }: GroupView): Actions {
     }),
     action(
       rpc.access.removeGroup,
-      removal({ name }, "group", `The group's roles are revoked from ${count(members.length, "member")}.`),
+      removal(subject, "group", `The group's roles are revoked from ${count(members.length, "member")}.`),
     ),
   ];
 }

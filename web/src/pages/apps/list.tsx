@@ -56,6 +56,7 @@ function Apps({ jobs }: { jobs: boolean }) {
 const setSecret = (secret?: Named) =>
   action(rpc.secret.setSecret, {
     label: secret ? "Set value" : "Set secret",
+    pin: secret?.pin,
     project: secret?.project,
     description: "An existing value is replaced, and the instances that use it are updated.",
     fields: {

@@ -1,3 +1,4 @@
+import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { live, names } from "@/api/store";
 import { type BackupPolicySpec, type BackupSubject } from "@/gen/argon/v1/backup_pb";
@@ -87,25 +88,26 @@ const Coverage = ({ rows }: { rows?: BackupCoverage[] }) => (
 
 function policyActions({ policy }: BackupPolicyView): Actions {
   const { name, revision } = policy!.meta!;
+  const subject = pinned("backup-policy", policy!.meta!);
   return [
     action(rpc.backup.getBackupPolicy, {
-      ...on({ name }, "Show coverage", "backup policy show"),
+      ...on(subject, "Show coverage", "backup policy show"),
       immediate: true,
       done: (r) => <Coverage rows={r.policy?.subjects} />,
     }),
     action(rpc.backup.runBackupPolicy, {
-      ...on({ name }, "Run now", "backup policy run"),
+      ...on(subject, "Run now", "backup policy run"),
       done: () => navigate(href("/backups/jobs")),
     }),
     action(rpc.backup.setBackupPolicy, {
-      ...on({ name }, "Edit", "backup policy set"),
+      ...on(subject, "Edit", "backup policy set"),
       edit: true,
       fields: policyFields(policy?.spec),
       request: (v, { changed }) => ({ name, revision, spec: parseSpec(v), updateMask: { paths: changed } }),
     }),
     action(
       rpc.backup.removeBackupPolicy,
-      removal({ name }, "backup policy", "The scheduled backups stop. Existing backups are kept."),
+      removal(subject, "backup policy", "The scheduled backups stop. Existing backups are kept."),
     ),
   ];
 }

@@ -1,5 +1,5 @@
 import { useState } from "preact/hooks";
-import { call, errorText } from "@/api/client";
+import { call, errorText, pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { live, names } from "@/api/store";
 import { type BackupTarget, type BackupTargetSpec } from "@/gen/argon/v1/backup_pb";
@@ -163,9 +163,10 @@ const keyFields: Record<string, Field> = {
 
 function targetActions({ meta, spec }: BackupTarget): Actions {
   const { name, revision } = meta!;
+  const subject = pinned("backup-target", meta!);
   return [
     action(rpc.backup.setBackupTarget, {
-      ...on({ name }, "Edit", "backup target set"),
+      ...on(subject, "Edit", "backup target set"),
       edit: true,
       fields: { ...locationFields(spec), ...jobFields(spec) },
       request: (v, { changed }) => ({
@@ -177,7 +178,7 @@ function targetActions({ meta, spec }: BackupTarget): Actions {
       }),
     }),
     action(rpc.backup.verifyBackups, {
-      ...on({ name }, "Verify", "backup verify --target"),
+      ...on(subject, "Verify", "backup verify --target"),
       description: "Every chunk of every backup is downloaded and checked.",
       request: () => ({ target: name }),
       done: openJob,
@@ -185,7 +186,7 @@ function targetActions({ meta, spec }: BackupTarget): Actions {
     !spec?.appendOnly &&
       !spec?.asOf &&
       action(rpc.backup.pruneBackups, {
-        ...on({ name }, "Prune", "backup prune --target"),
+        ...on(subject, "Prune", "backup prune --target"),
         danger: "The policies' backups that no retention rule keeps are removed.",
         fields: { dryRun: { label: "Only report what would be removed", type: "checkbox", flag: "dry-run" } },
         request: (v) => ({ target: name, dryRun: !!v.dryRun }),
@@ -194,7 +195,7 @@ function targetActions({ meta, spec }: BackupTarget): Actions {
     action(
       rpc.backup.removeBackupTarget,
       removal(
-        { name },
+        subject,
         "backup target",
         "The cluster's copy of the recovery key is deleted. The backups are kept, and only your saved key can open them.",
       ),

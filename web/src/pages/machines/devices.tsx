@@ -99,6 +99,7 @@ export function MachineNics({ machine }: Props) {
       menu={(nic) => [
         action(rpc.machine.setMachine, {
           label: "Edit NIC options",
+          pin: machine.pin,
           project,
           fields: { options: { ...nicOptionsField, value: nicOptions(nic) } },
           command: (v) => ["machine", "network", "set", name, nicArgument(nic.name, v.options)],
@@ -117,6 +118,7 @@ export function MachineNics({ machine }: Props) {
       actions={[
         action(rpc.machine.setMachine, {
           label: "Add NIC",
+          pin: machine.pin,
           project,
           fields: {
             network: { label: "Network", required: true, options: networkField.options },
@@ -143,6 +145,7 @@ export function MachineNics({ machine }: Props) {
 export function MachineSnapshots({ machine }: Props) {
   const take = action(rpc.snapshot.createSnapshot, {
     label: "Take snapshot",
+    pin: machine.pin,
     project: machine.project,
     description: "All disks are captured at the same instant.",
     fields: { name: nameField },

@@ -1,3 +1,4 @@
+import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { type DevicePoolSpec, type DevicePoolView, type HostDeviceView } from "@/gen/argon/v1/device_pool_service_pb";
 import { action, type Actions, creation, type Field, nameField, on, removal, type Values } from "@/lib/action";
@@ -41,14 +42,15 @@ const createPool = () =>
 function poolMenu({ pool }: DevicePoolView): Actions {
   if (!pool?.meta) return [];
   const { name, revision } = pool.meta;
+  const subject = pinned("device-pool", pool.meta);
   return [
     action(rpc.devicePool.setDevicePool, {
-      ...on({ name }, "Edit", "device-pool set"),
+      ...on(subject, "Edit", "device-pool set"),
       edit: true,
       fields: poolFields(pool.spec),
       request: (v, { changed }) => ({ name, revision, spec: poolSpec(v), updateMask: { paths: changed } }),
     }),
-    action(rpc.devicePool.removeDevicePool, removal({ name }, "device-pool", "The pool and its grants are lost.")),
+    action(rpc.devicePool.removeDevicePool, removal(subject, "device-pool", "The pool and its grants are lost.")),
   ];
 }
 

@@ -32,6 +32,7 @@ function shareActions(share: Live<"share">): Actions {
   return [
     action(rpc.share.setShare, {
       label: "Resize",
+      pin: share.pin,
       project,
       fields: { size: { label: "Size", required: true, value: exactSize(view.spec?.sizeBytes) } },
       command: (v) => ["share", "resize", name, v.size],
@@ -39,6 +40,7 @@ function shareActions(share: Live<"share">): Actions {
     }),
     action(rpc.share.createShareSnapshot, {
       label: "Take snapshot",
+      pin: share.pin,
       project,
       fields: { name: nameField },
       command: (v) => ["share", "snapshot", name, v.name || "NAME"],

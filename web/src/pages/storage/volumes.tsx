@@ -1,3 +1,4 @@
+import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { type Live, live, names, serverName } from "@/api/store";
 import {
@@ -86,6 +87,7 @@ function volumeActions(volume: Live<"volume">): Actions {
   return [
     action(rpc.snapshot.createSnapshot, {
       label: "Take snapshot",
+      pin: volume.pin,
       project: volume.project,
       fields: { name: nameField },
       command: (v) => ["snapshot", "create", name, v.name || "NAME"],
@@ -159,9 +161,16 @@ export function Volumes() {
   );
 }
 
-type SnapshotRow = Snapshot & { volume: string; project: string };
+type SnapshotRow = Snapshot & { volume: string; volumeId: string; project: string };
 
-function snapshotActions(s: SnapshotRow, machine?: string): Actions {
+const snapshotPin = (owner: string, s: SnapshotRow) =>
+  pinned(`snapshot/${owner}`, { name: s.name, id: `${s.volumeId}/${s.id}` }).pin;
+
+function snapshotActions(s: SnapshotRow, rows: SnapshotRow[], machine?: string): Actions {
+  const ofVolume = snapshotPin(`volume/${s.volume}`, s);
+  // A machine's snapshot is identified by the first disk that has it.
+  const first = rows.find((row) => row.name === s.name) ?? s;
+  const pin = machine ? snapshotPin(`machine/${machine}`, first) : ofVolume;
   const target = machine ? { machine, name: s.name } : { volume: s.volume, name: s.name };
   const words = machine ? `--machine ${machine}` : s.volume;
   const subject = machine ? `all disks of ${machine}` : s.volume;
@@ -169,18 +178,21 @@ function snapshotActions(s: SnapshotRow, machine?: string): Actions {
     action(rpc.volume.createVolume, {
       label: "Clone",
       project: s.project,
+      pin: ofVolume,
       fields: { name: nameField },
       command: (v) => ["volume", "create", v.name || "NAME", "--snapshot", `${s.volume}/${s.name}`],
       request: (v) => ({ name: v.name, snapshotVolume: s.volume, snapshot: s.name }),
     }),
     action(rpc.snapshot.rollBack, {
       ...on(s, "Roll back", `snapshot rollback ${words}`),
+      pin,
       description: "The machine or app that uses the volume must be stopped.",
       danger: `Everything written to ${subject} since this snapshot is lost.`,
       request: () => target,
     }),
     action(rpc.snapshot.removeSnapshot, {
       ...on(s, "Remove", `snapshot rm ${words}`),
+      pin,
       danger: `This saved state of ${subject} is lost.`,
       request: (_, { acceptedLosses }) => ({ ...target, acceptedLosses }),
     }),
@@ -203,14 +215,16 @@ export function Snapshots({
   machine?: string;
   actions?: Actions;
 }) {
-  const rows = volumes.flatMap((v) => v.record.snapshots.map((s) => ({ ...s, volume: v.name, project: v.project })));
+  const rows = volumes.flatMap((v) =>
+    v.record.snapshots.map((s) => ({ ...s, volume: v.name, volumeId: v.id, project: v.project })),
+  );
   return (
     <List<SnapshotRow>
       label="snapshots"
       rows={rows}
       rowKey={(s) => `${s.project}/${s.volume}/${s.id}`}
       actions={actions}
-      menu={(s) => snapshotActions(s, machine)}
+      menu={(s) => snapshotActions(s, rows, machine)}
       columns={[
         col.text("Name", snapshotTitle),
         col.state((s) => (s.removing ? "removing" : enumName(SnapshotState, s.state))),
