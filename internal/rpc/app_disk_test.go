@@ -6,6 +6,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/image"
 )
@@ -37,5 +38,34 @@ func TestAppDisk(t *testing.T) {
 	} {
 		_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "new", Format: string(image.AppDisk), Url: url}, nil)
 		wantError(t, err, want.code, want.says)
+	}
+}
+
+// imagePeer is another server that serves images.
+type imagePeer struct {
+	Peers
+	images argonv1connect.ImageServiceClient
+}
+
+func (p imagePeer) Images(string) (argonv1connect.ImageServiceClient, error) { return p.images, nil }
+
+func TestImportOfARemoteAppRunsLocally(t *testing.T) {
+	w := newFixture(t)
+	app, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "app", Format: "raw"}, disk(ops.MiB))
+	w.must(err)
+	app.SourceFormat, app.Copies[0].ServerId = string(image.App), "B"
+	w.must(w.store.Images.Put(t.Context(), app))
+	there := *w.parts
+	there.ServerID = "B"
+	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
+	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
+	w.setPeers(imagePeer{images: b.images})
+	w.parts.Images, err = image.NewStore(image.Options{Dir: t.TempDir(), Log: w.parts.Log})
+	w.must(err)
+
+	got, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "new", Format: "raw", Url: "image://app"}, nil)
+	w.must(err)
+	if got.GetCopies()[0].GetServerId() != "A" || got.GetSha256() != app.GetSha256() {
+		t.Errorf("got %v, want the same content, imported on the server that enforces the caller's limits", got)
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/authz"
 	"github.com/argon-cluster/argon/internal/control/backupjob"
+	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
@@ -251,4 +252,115 @@ func TestCheckpointGrantsNoWithdrawnAccess(t *testing.T) {
 	if labels := res.GetMachine().GetMachine().GetMeta().GetLabels(); labels["zone"] != "closed" {
 		t.Errorf("the clone has the labels %v, %v; want the labels of its source", labels, err)
 	}
+}
+
+func TestCheckpointKeepsAntiSpoofing(t *testing.T) {
+	w := withRunning(t)
+	w.completeCheckpoints()
+	w.machine(func(m *argonv1.Machine) { m.Spec.Networks[0].NoAntiSpoofing = true })
+	_, err := call(t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web", Checkpoint: "then"})
+	w.must(err)
+	w.stopWeb()
+	w.machine(func(m *argonv1.Machine) { m.Spec.Networks[0].NoAntiSpoofing = false })
+	res, err := call(t, w.machines.ResumeMachine, &argonv1.ResumeMachineRequest{Name: "web", Checkpoint: "then"})
+	w.must(err)
+	if res.GetMachine().GetMachine().GetSpec().GetNetworks()[0].GetNoAntiSpoofing() {
+		t.Error("the checkpoint has disabled anti-spoofing")
+	}
+}
+
+const inDefaultNetwork = `"networks": [{"networkId": "default"}]`
+
+func (w backupSite) runPolicy() {
+	w.root.ok("CreateBackupPolicy", `{"name": "p", "spec": {"schedule": "@yearly"}}`)
+	w.run(w.root, "RunBackupPolicy", `{"name": "p"}`)
+}
+
+func (w backupSite) addFloatingIP() {
+	w.root.ok("CreateNetwork", `{"name": "lan", "spec": {"bridged": {"bridge": "br0"}}}`)
+	w.root.ok("SetProject", `{"name": "shop", "spec": {"networkIds": ["lan"]}}`)
+	w.root.in("shop").ok("CreateFloatingIP", `{"name": "ip", "spec": {"networkId": "lan", "ips": ["192.0.2.50"],
+		"to": {"machineId": "db", "ports": [{"port": 443}]}}}`)
+}
+
+func TestRecoveryRestoresFloatingIPs(t *testing.T) {
+	w := newBackupSite(t)
+	w.addMachine(w.root.in("shop"), inDefaultNetwork)
+	w.addFloatingIP()
+	w.runPolicy()
+	saved := catalog.Named(&w.current("shop").FloatingIPs, "ip")
+	w.must(w.store.FloatingIPs.Delete(t.Context(), saved))
+	w.drop("db")
+	w.run(w.root, "RecoverBackups", "{}")
+
+	st, want := w.current("shop"), proto.CloneOf(saved.GetSpec())
+	want.To.MachineId = catalog.Named(&st.Machines, "db").GetMeta().GetId()
+	if got := catalog.Named(&st.FloatingIPs, "ip").GetSpec(); !proto.Equal(got, want) {
+		t.Errorf("got floating IP %v, want %v", got, want)
+	}
+}
+
+func TestRestoreKeepsFloatingIPRoutable(t *testing.T) {
+	w := newBackupSite(t)
+	shop := w.root.in("shop")
+	w.addMachine(shop, inDefaultNetwork)
+	w.addFloatingIP()
+	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
+	shop.ok("CreateNetwork", `{"name": "back", "spec": {"overlay": {"isolated": true}}}`)
+	shop.ok("RestoreBackup", `{"name": "machine/db", "options": {"replace": true, "network": "back"}}`)
+	w.runJobs("is the target of floating IP")
+}
+
+func TestRestoreFailsWithoutItsDenyRule(t *testing.T) {
+	w := newBackupSite(t)
+	shop, lab := w.root.in("shop"), w.root.in("lab")
+	shop.ok("CreateNetwork", `{"name": "back"}`)
+	w.addMachine(shop, `"networks": [{"networkId": "back"}]`)
+	w.addRule(shop, "sql", "back", "ALLOW", `, "ports": [{"first": 5432}]`)
+	w.addRule(shop, "rest", "back", "DENY", "")
+	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
+	w.addRule(lab, "all", "default", "ALLOW", `, "priority": 1`)
+	lab.ok("RestoreBackup", `{"name": "machine/shop/db", "options": {"network": "default"}}`)
+	w.runJobs("has no free priority")
+
+	// To a job, a network that is newer than the job is the work of an interrupted attempt.
+	lab.ok("RestoreBackup", `{"name": "machine/shop/db"}`)
+	lab.ok("CreateNetwork", `{"name": "back"}`)
+	w.runJobs("")
+	w.expectRules("lab", "db", "allow deny")
+}
+
+func TestBackupOfAReplacedPolicyFails(t *testing.T) {
+	w := newBackupSite(t)
+	const policy = `{"name": "p", "spec": {"schedule": "@yearly"}}`
+	w.root.ok("CreateBackupPolicy", policy)
+	w.root.ok("RunBackupPolicy", `{"name": "p"}`)
+	w.root.ok("RemoveBackupPolicy", `{"name": "p"}`)
+	w.root.ok("CreateBackupPolicy", policy)
+	w.runJobs("does not exist")
+}
+
+func TestDrillHasTheProjectsQuota(t *testing.T) {
+	w := newBackupSite(t)
+	w.addVolume("data")
+	w.runPolicy()
+	w.root.ok("SetProject", `{"name": "shop", "spec": {"quota": {"storageBytes": 1}}}`)
+	name := w.root.ok("RecoverBackups", `{"drill": true}`).get("name")
+	w.root.fails("already in progress", "RecoverBackups", `{"drill": true}`)
+	w.runJobs("1 of 1 backup failed")
+	if job := w.root.ok("GetBackupJob", `{"name": %q}`, name); !job.has("quota") {
+		t.Errorf("got %s, want an exceeded quota", job)
+	}
+}
+
+func TestFinishedJobsAreLimited(t *testing.T) {
+	w := newBackupSite(t)
+	w.addVolume("data")
+	for range backups.MaxTenantRecords {
+		j := backups.NewJob(&argonv1.BackupJob{Subject: &argonv1.BackupSubject{Project: "shop"}}, "", time.Now())
+		j.State, j.Restricted = record.JobFailed, true
+		w.must(w.store.BackupJobs.Create(t.Context(), j))
+	}
+	w.shop.fails("too many backup jobs", "CreateBackup", `{"name": "volume/data"}`)
+	w.root.in("shop").ok("CreateBackup", `{"name": "volume/data"}`)
 }

@@ -15,6 +15,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/authz"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
@@ -128,4 +129,55 @@ func TestApplyChecksTheRevisionOfAVolume(t *testing.T) {
 	files := strings.TrimRight(manifest("{kind: volume, name: db, sizeBytes: 2MiB}"), "}\n")
 	const step = `{"resource": {"kind": "volume", "name": "db"}, "revision": %q}`
 	w.root.fails("was changed since", "Apply", `%s, "steps": [`+step+`]}`, files, revision)
+}
+
+// pinsOf makes a call, and returns an actor that repeats the pins of the response.
+func (a actor) pinsOf(method, request string) actor {
+	a.t.Helper()
+	url := a.server.URL + procedureNamed(method)
+	req, _ := http.NewRequestWithContext(a.t.Context(), http.MethodPost, url, strings.NewReader(request))
+	req.Header.Set("Content-Type", "application/json")
+	res, err := a.Do(req)
+	if err != nil {
+		a.t.Fatal(err)
+	}
+	defer res.Body.Close()
+	a.header = a.header.Clone()
+	a.header[client.PinHeader] = res.Header.Values(client.PinHeader)
+	return a
+}
+
+func TestClusterWideObjectsArePinned(t *testing.T) {
+	w := newTenants(t)
+	const x = `{"name": "x"}`
+	for _, kind := range []string{"User", "Group", "Project"} {
+		w.root.ok("Create"+kind, x)
+		pinned := w.root.pinsOf("Get"+kind, x)
+		w.root.ok("Remove"+kind, x)
+		w.root.ok("Create"+kind, x)
+		pinned.fails("was replaced", "Remove"+kind, x)
+	}
+	w.root.in("x").with(client.PinHeader, "project/x=old").fails("was replaced", "ListVolumes", "{}")
+
+	tenant := w.member("editor", authz.Editor, "shop").pinsOf("GetProject", x)
+	if pins := tenant.header.Values(client.PinHeader); len(pins) > 0 {
+		t.Errorf("a tenant has learned %q", pins)
+	}
+}
+
+func TestSnapshotsArePinned(t *testing.T) {
+	w := newTenants(t)
+	w.addVolume("db")
+	w.root.ok("CreateMachine", `{"name": "m", "stopped": true, "spec": {"volumeIds": ["db"]}}`)
+	w.must(w.snapshot("db", "s"))
+	const ofVolume, ofMachine = `{"volume": "db", "name": "s"}`, `{"machine": "m", "name": "s"}`
+	byVolume, byMachine := w.root.pinsOf("GetSnapshot", ofVolume), w.root.pinsOf("CreateSnapshot", ofMachine)
+	byVolume.ok("GetSnapshot", ofVolume)
+	w.updateVolume("db", func(v *argonv1.Volume) { v.Snapshots[0].Id++ })
+
+	byMachine.fails("was replaced", "RollBack", ofMachine)
+	byVolume.fails("was replaced", "RemoveSnapshot", ofVolume)
+	byVolume.fails("was replaced", "CloneVolume", `{"name": "db", "snapshot": "s", "clone": "c"}`)
+	byVolume.fails("was replaced", "CreateVolume", `{"name": "c", "snapshotVolume": "db", "snapshot": "s"}`)
+	w.root.with(client.PinHeader, "machine/m=old").fails("was replaced", "CheckpointMachine", `{"name": "m"}`)
 }

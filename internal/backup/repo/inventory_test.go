@@ -4,6 +4,8 @@ import (
 	"math"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 // hide deletes the objects whose names have one of the prefixes, until reveal is called.
@@ -63,4 +65,27 @@ func TestMissingBackupIsDamagedUntilRemoved(t *testing.T) {
 	if result := must(r.Prune(t.Context(), PruneOptions{Remove: []string{id}})); result.StoredBytes != 0 {
 		t.Errorf("%d bytes remain after the backup was removed", result.StoredBytes)
 	}
+}
+
+func TestInventoryGrace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, _ := newRepository(t)
+		kept, early, late := incremental(t, r, nil, []byte("a")), newID(), newID()
+		for _, id := range []string{early, late} {
+			must(backUp(t.Context(), r, id, WriteOptions{}, sourceOf([]byte(id))))
+		}
+		expectPrune := func(when string, frees bool, remove ...string) {
+			time.Sleep(time.Hour)
+			result := must(r.Prune(t.Context(), PruneOptions{Remove: remove, InventoryGrace: 2 * time.Hour}))
+			if (result.FreedBytes > 0) != frees || result.NewInventory == frees {
+				t.Errorf("%s: got %+v, want freed chunks = %v", when, result, frees)
+			}
+		}
+		expectPrune("in a new repository", true, early)
+		hide(t, r, "inventory", manifestName(late))
+		expectPrune("without an inventory", false)
+		expectPrune("during the grace period", false)
+		expectPrune("after the grace period", true)
+		expectContent(t, r, kept, []byte("a"))
+	})
 }

@@ -2,10 +2,15 @@ package backupjob
 
 import (
 	"context"
+	"log/slog"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/control/ops"
 )
 
@@ -36,5 +41,24 @@ func TestRetry(t *testing.T) {
 				t.Errorf("%s: got %v after %d calls, want success = %v", name, err, calls, tc.succeeds)
 			}
 		})
+	}
+}
+
+func TestHookDoesNotRunInANamesake(t *testing.T) {
+	store, err := catalog.Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "C", Name: "test"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	view := catalog.NewView(store, slog.New(slog.DiscardHandler))
+	var running sync.WaitGroup
+	running.Go(func() { _ = view.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+	if err := store.Apps.Create(t.Context(), &argonv1.App{Meta: &argonv1.Meta{Name: "db"}}); err != nil {
+		t.Fatal(err)
+	}
+	j, removed := &job{Parts: &ops.Parts{View: view}}, &argonv1.App{Meta: &argonv1.Meta{Id: "old", Name: "db"}}
+	err = j.runHook(t.Context(), removed, map[uint32]uint32{1: 1}, []string{"sync"})
+	if reasonOf(err) != ops.ReasonConflict {
+		t.Errorf("got %v, want a conflict", err)
 	}
 }

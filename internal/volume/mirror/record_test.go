@@ -2,10 +2,12 @@ package mirror
 
 import (
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
@@ -205,5 +207,13 @@ func TestApplyUpdates(t *testing.T) {
 	}
 	if len(v.Snapshots) != 1 || v.Snapshots[0].Id != 1 {
 		t.Errorf("after Promote: %v", v.Snapshots)
+	}
+}
+
+func TestReplicaReasonIsLimited(t *testing.T) {
+	r := &argonv1.Replica{}
+	setState(r, argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, strings.Repeat("x", 1<<20), time.Time{})
+	if n := len(r.GetReason()); n > fieldlimit.MaxText {
+		t.Errorf("the reason has %d bytes", n)
 	}
 }
