@@ -58,7 +58,7 @@ func TestImportOfARemoteAppRunsLocally(t *testing.T) {
 	there := *w.parts
 	there.ServerID = "B"
 	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
-	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
+	b.serve(asServer(New(b.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "A", Serial: "1"}))
 	w.setPeers(imagePeer{images: b.images})
 	w.parts.Images, err = image.NewStore(image.Options{Dir: t.TempDir(), Log: w.parts.Log})
 	w.must(err)

@@ -119,3 +119,13 @@ func TestAliasHidesNoNameOrID(t *testing.T) {
 		}
 	}
 }
+
+func TestDeletedInstanceKeepsItsName(t *testing.T) {
+	p := newState()
+	p.refer("app", &argonv1.Meta{Id: "A", Name: "web"})
+	for id, want := range map[string]string{"A/web-1": "web-1", "REMOVED/web-1": "REMOVED/web-1"} {
+		if got := p.nameOf(Reference{Kind: "machine", Name: id}); got != want {
+			t.Errorf("%s is named %q, want %q", id, got, want)
+		}
+	}
+}

@@ -356,6 +356,8 @@ func (f fixture) carry(a Action) (changed []catalog.Ref) {
 			f.Checkpoints.Put(r.GetMeta().GetId(), r)
 		case *argonv1.App:
 			f.Apps.Put(r.GetMeta().GetId(), r)
+		case *argonv1.FirewallRule:
+			f.Firewall.Put(r.GetMeta().GetId(), r)
 		}
 		changed = append(changed, refOf(r))
 	}
@@ -403,6 +405,8 @@ func refOf(r proto.Message) catalog.Ref {
 		return catalog.Ref{Kind: catalog.KindServer, ID: id}
 	case *argonv1.Secret:
 		return catalog.Ref{Kind: catalog.KindSecret, ID: id}
+	case *argonv1.FirewallRule:
+		return catalog.Ref{Kind: catalog.KindFirewallRule, ID: id}
 	}
 	panic(fmt.Sprintf("unexpected record type %T", r))
 }

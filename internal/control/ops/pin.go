@@ -72,7 +72,7 @@ func checkPins(ctx context.Context, st *catalog.State) error {
 }
 
 // resolve returns the ID of the object that has the pinned name, or "". Callers can read their pins, so a
-// cluster-wide name is resolved only for a caller who has a role in the whole cluster (A2).
+// cluster-wide name is resolved only for a caller with a role in the whole cluster (A2).
 func (p *pin) resolve(ctx context.Context, st *catalog.State) string {
 	if p.Kind == KindSnapshot {
 		return snapshotID(st, p.project, p.Name)

@@ -137,7 +137,7 @@ func anyRemains(v *argonv1.Volume, members []Member) bool {
 
 // fact is one event in a scrub, or in the resync of an out-of-sync replica.
 type fact struct {
-	// repairing is set if a scrub is repairing a region.
+	// repairing is set if a scrub is about to repair a region.
 	repairing bool
 	// The emptied field is the ID of a replica that has lost all of its data and snapshots.
 	emptied uint32
