@@ -13,6 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	device "github.com/argon-cluster/argon/internal/volume"
@@ -313,7 +314,7 @@ func (p *Pass) reportVolume(id string, local *volume) {
 	now := local.attachment.Status()
 	now.VolumeId = id
 	old := p.plan.State.VolumeStatus.Get(id)
-	now.Updated = old.GetUpdated()
+	now.Updated, now.Detail = old.GetUpdated(), fieldlimit.Truncate(now.GetDetail())
 	if proto.Equal(old, now) {
 		return
 	}
