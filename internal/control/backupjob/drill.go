@@ -32,11 +32,14 @@ const stableTime = 5 * time.Second
 func (j *job) drill(ctx context.Context) (string, error) {
 	// An earlier attempt may have begun to clean up, so each attempt starts from the beginning.
 	err := j.retry(ctx, func(ctx context.Context) error {
-		return cmp.Or(j.removeDrill(ctx), j.update(ctx, func(own *argonv1.BackupJob) {
+		if err := j.removeDrill(ctx); err != nil {
+			return err
+		}
+		return j.update(ctx, func(own *argonv1.BackupJob) {
 			for _, e := range own.GetEntries() {
 				e.Restored = false
 			}
-		}))
+		})
 	})
 	if err != nil {
 		return "", err

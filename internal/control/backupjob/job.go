@@ -240,8 +240,8 @@ func (j *job) finish(ctx context.Context, result string, failure error) error {
 		r.Progress, r.Remaining, r.Problem = nil, nil, ""
 	})
 	if subject := j.spec.GetSubject(); err == nil {
-		w, _ := backups.Find(j.View.State(), subject)
-		j.RecordEvent(ctx, severity, cmp.Or(subject.GetKind(), catalog.KindCluster), w.Meta.GetId(), subject.GetName(),
+		id := cmp.Or(j.spec.GetSubjectId(), backups.SubjectID(j.View.State(), subject))
+		j.RecordEvent(ctx, severity, cmp.Or(subject.GetKind(), catalog.KindCluster), id, subject.GetName(),
 			record.FormatEnum(j.spec.GetType())+"-"+record.FormatEnum(state), backups.Describe(j.spec)+": "+result)
 	}
 	return err

@@ -108,8 +108,8 @@ func (r *restorer) restoreProject(ctx context.Context, _ *catalog.State, saved *
 // shareNetworks gives a project that this job has created its access to bridged networks.
 func (r *restorer) shareNetworks(ctx context.Context, st *catalog.State, saved *argonv1.Project) (err error) {
 	spec := &argonv1.ProjectSpec{}
-	for _, n := range r.definition.GetNetworks() {
-		if slices.Contains(saved.GetSpec().GetNetworkIds(), n.GetMeta().GetId()) {
+	for _, id := range saved.GetSpec().GetNetworkIds() {
+		if n := r.savedNetwork(id); n != nil {
 			spec.NetworkIds = append(spec.NetworkIds, n.GetMeta().GetName())
 		}
 	}
