@@ -212,21 +212,12 @@ func (s *Store) readCluster(ctx context.Context) (c *argonv1.Cluster, revision i
 // written.
 func (s *Store) ChangeCluster(ctx context.Context, alter func(*argonv1.Cluster)) (*argonv1.Cluster, error) {
 	for {
-		c, revision, err := s.readCluster(ctx)
+		txn := s.Txn()
+		c, err := txn.ChangeCluster(ctx, alter)
 		if err != nil {
 			return nil, err
 		}
-		alter(c)
-		value, err := proto.Marshal(c)
-		if err != nil {
-			return nil, fmt.Errorf("catalog: encode cluster record: %w", err)
-		}
-		_, err = commit(ctx, s.etcd, []change{{
-			what: "the cluster record", key: clusterKey,
-			guards: []guard{{key: clusterKey, revision: revision, refused: changed}},
-			ops:    []clientv3.Op{clientv3.OpPut(clusterKey, string(value))},
-		}})
-		if !errors.Is(err, ErrConflict) {
+		if err := txn.Commit(ctx); !errors.Is(err, ErrConflict) {
 			return c, err
 		}
 	}

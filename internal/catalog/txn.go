@@ -11,6 +11,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // Txn is an atomic change to several records of any kind. Each record may appear in a Txn only
@@ -77,6 +80,25 @@ func (x *Txn) Touch(r Record) *Txn {
 
 // Delete adds the deletion of a record; see Table.Delete.
 func (x *Txn) Delete(r Record) *Txn { return x.add(r, deleting) }
+
+// ChangeCluster reads the cluster record, and adds its update. It returns the record that will be written.
+func (x *Txn) ChangeCluster(ctx context.Context, alter func(*argonv1.Cluster)) (*argonv1.Cluster, error) {
+	c, revision, err := x.store.readCluster(ctx)
+	if err != nil {
+		return nil, err
+	}
+	alter(c)
+	value, err := proto.Marshal(c)
+	if err != nil {
+		return nil, fmt.Errorf("catalog: encode cluster record: %w", err)
+	}
+	x.changes = append(x.changes, change{
+		what: "the cluster record", key: clusterKey,
+		guards: []guard{{key: clusterKey, revision: revision, refused: changed}},
+		ops:    []clientv3.Op{clientv3.OpPut(clusterKey, string(value))},
+	})
+	return c, nil
+}
 
 // SealedBy makes the transaction fail if keyID is no longer the key that encrypts new secrets.
 func (x *Txn) SealedBy(ctx context.Context, keyID string) *Txn {

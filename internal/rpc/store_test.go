@@ -1,11 +1,13 @@
 package rpc
 
 import (
+	"errors"
 	"testing"
 
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 func TestStoreKeyIsProtected(t *testing.T) {
@@ -22,4 +24,19 @@ func TestStoreKeyIsProtected(t *testing.T) {
 	wantError(t, err, connect.CodeFailedPrecondition, "is the key of store big")
 	_, err = call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(&argonv1.SecretRef{Name: "key"})})
 	wantError(t, err, connect.CodePermissionDenied, "is the key of store big")
+}
+
+func TestNewDefaultStoreConflictsWithItsRemoval(t *testing.T) {
+	w := newFixture(t)
+	w.must(w.store.Stores.Create(t.Context(), &argonv1.Store{Meta: &argonv1.Meta{Id: "B", Name: "big"}}))
+	store, err := w.store.Stores.Get(t.Context(), "B")
+	w.must(err)
+	store.Removing = true
+	removal := w.store.Txn().Put(store)
+
+	_, err = call(t, w.cluster.SetCluster, &argonv1.SetClusterRequest{Settings: &argonv1.Settings{DefaultStore: "big"}})
+	w.must(err)
+	if err := removal.Commit(t.Context()); !errors.Is(err, catalog.ErrConflict) {
+		t.Errorf("removal that was planned earlier: got %v, want a conflict", err)
+	}
 }

@@ -286,19 +286,27 @@ func (s Cluster) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest)
 	if slices.Contains(mask, "cpu_overcommit") && set.GetCpuOvercommit() == 0 {
 		return nil, ops.Invalidf("invalid CPU overcommit 0 (want 1 to %d vCPUs per CPU)", maxCPUOvercommit)
 	}
-	if err := (storeops.Stores{Parts: s.Parts}).CheckDefault(ctx, set.GetDefaultStore()); err != nil {
-		return nil, err
-	}
 	if err := s.checkConsole(ctx, set, mask); err != nil {
 		return nil, err
 	}
-	bounded, cancel := context.WithTimeout(ctx, ops.CatalogTimeout)
-	defer cancel()
-	c, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) { c.Settings = withSettings(c.GetSettings(), set, mask) })
+	return s.saveSettings(ctx, set, mask)
+}
+
+func (s Cluster) saveSettings(
+	ctx context.Context, set *argonv1.Settings, mask []string,
+) (*argonv1.SetClusterResponse, error) {
+	res := &argonv1.SetClusterResponse{}
+	alter := func(c *argonv1.Cluster) { c.Settings = withSettings(c.GetSettings(), set, mask) }
+	err := s.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		if res.Cluster, err = txn.ChangeCluster(ctx, alter); err != nil {
+			return ops.QuorumError(ctx, err)
+		}
+		return storeops.GuardDefault(st, txn, set.GetDefaultStore())
+	})
 	if err != nil {
-		return nil, ops.QuorumError(ctx, err)
+		return nil, err
 	}
-	return &argonv1.SetClusterResponse{Cluster: c}, nil
+	return res, nil
 }
 
 func (s Cluster) CreateToken(ctx context.Context, req *argonv1.CreateTokenRequest) (*argonv1.CreateTokenResponse, error) {

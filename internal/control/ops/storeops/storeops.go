@@ -92,19 +92,21 @@ func editable(st *catalog.State, name string) (*argonv1.Store, error) {
 	return proto.CloneOf(store), nil
 }
 
-// CheckDefault returns an error unless the named store can be the cluster's default store.
-func (s Stores) CheckDefault(ctx context.Context, name string) error {
+// GuardDefault returns an error unless the named store can be the cluster's default store. It makes txn
+// conflict with a concurrent removal of that store.
+func GuardDefault(st *catalog.State, txn *catalog.Txn, name string) error {
 	switch name {
 	case "", "mirror":
 		return nil
 	case "local":
 		return ops.Invalidf("the store local cannot be the default, because its volumes cannot fail over")
 	}
-	st, err := s.Parts.CurrentState(ctx)
-	if err == nil {
-		_, err = editable(st, name)
+	store, err := editable(st, name)
+	if err != nil {
+		return err
 	}
-	return err
+	txn.Touch(store)
+	return nil
 }
 
 // change updates a store's record.
