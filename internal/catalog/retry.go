@@ -3,34 +3,24 @@ package catalog
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // This file retries writes that were sent to a voter that has gone away. The voter may have crashed,
 // lost its link, or stopped its etcd member after a change of voters. The etcd client retries reads
-// automatically but never writes, because the member may already have proposed the write.
+// automatically but never writes, because the member may already have proposed the write. Package
+// cluster/etcd reports all these cases as rpctypes.ErrStopped.
 
 // retryPause is the pause before a write is sent to the next voter.
 const retryPause = 25 * time.Millisecond
 
 // ErrIndeterminate reports that a change may or may not have been committed.
 var ErrIndeterminate = errors.New("a voter became unavailable while the change was being committed, and its outcome is unknown")
-
-// voterGone reports whether a request failed because its voter stopped or its connection broke. It
-// is false if a voter refused the request, because a prompt retry would add to an overload.
-func voterGone(err error) bool {
-	// gRPC uses the same code for refusals and for broken connections, so only the text differs.
-	s, _ := status.FromError(err)
-	return errors.Is(err, rpctypes.ErrStopped) || s.Code() == codes.Unavailable && strings.HasPrefix(s.Message(), "error reading from server")
-}
 
 // retryWrite calls write, and retries for up to requestTimeout while write fails because a voter has
 // gone away. The write must be safe to repeat. The result "interrupted" is the first such error, or
@@ -39,7 +29,7 @@ func retryWrite(ctx context.Context, write func(context.Context) error) (interru
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	for {
-		if err = write(ctx); !voterGone(err) {
+		if err = write(ctx); !errors.Is(err, rpctypes.ErrStopped) {
 			return interrupted, err
 		}
 		if interrupted == nil {

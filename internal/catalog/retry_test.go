@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -13,7 +12,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
 // stoppingVoter fails one transaction as a stopping etcd member does.
@@ -75,23 +73,4 @@ func TestWriteSurvivesStoppingVoter(t *testing.T) {
 			t.Errorf("two increments made %v: %v", now, err)
 		}
 	})
-}
-
-// A write must not fail because it was sent to a voter that had just crashed or lost its link.
-func TestWriteSurvivesLostConnection(t *testing.T) {
-	etcd, cli := catalogtest.StartEtcd(t)
-	s := create(t, cli)
-	etcd.Freeze("etcd")
-	created := make(chan error)
-	go func() {
-		txn := s.Txn()
-		txn.Create(&argonv1.Server{Meta: &argonv1.Meta{Id: "s", Name: "s"}})
-		created <- txn.Commit(t.Context())
-	}()
-	time.Sleep(100 * time.Millisecond) // Let the client send the request.
-	etcd.Cut("etcd")
-	etcd.Heal("etcd")
-	if err := <-created; err != nil {
-		t.Error(err)
-	}
 }

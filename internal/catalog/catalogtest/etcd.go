@@ -25,6 +25,9 @@ import (
 // Etcd is an embedded etcd that a test can stop and restart. Call its methods only from the test's
 // goroutine.
 type Etcd struct {
+	// Interceptors apply to the unary calls of the clients that are created from now on.
+	Interceptors []grpc.UnaryClientInterceptor
+
 	t   testing.TB
 	cfg embed.Config
 	srv *embed.Etcd
@@ -86,6 +89,7 @@ func (e *Etcd) Client(names ...string) *clientv3.Client {
 		Endpoints: endpoints, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(e.dial),
+			grpc.WithChainUnaryInterceptor(e.Interceptors...),
 			grpc.WithChainStreamInterceptor(e.interceptStream),
 			grpc.WithConnectParams(grpc.ConnectParams{
 				Backoff: backoff.Config{BaseDelay: 10 * time.Millisecond, Multiplier: 1.6, MaxDelay: 100 * time.Millisecond},

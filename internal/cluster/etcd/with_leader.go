@@ -26,10 +26,15 @@ const (
 	leaderRetryInterval = 50 * time.Millisecond
 )
 
-// normalizeStopped converts the errors of a stopping etcd member to ErrGRPCStopped. The client then
-// retries a read at the next voter, and the catalog retries a write that is safe to repeat.
+// normalizeStopped converts the errors of a stopping etcd member or a broken connection to ErrGRPCStopped.
+// The client then retries a read at the next voter, and the catalog retries a write that is safe to repeat.
+// A refusal is not converted, because a prompt retry would add to an overload.
 func normalizeStopped(err error) error {
 	s, ok := status.FromError(err)
+	// gRPC uses the same code for refusals and for broken connections, so only the text differs.
+	if s.Code() == codes.Unavailable && strings.HasPrefix(s.Message(), "error reading from server") {
+		return rpctypes.ErrGRPCStopped
+	}
 	if !ok || s.Code() != codes.Unknown {
 		return err
 	}

@@ -4,12 +4,17 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
 // TestWithLeader checks that a call is retried only if it reached a member without a leader.
@@ -48,5 +53,28 @@ func TestWithLeader(t *testing.T) {
 				t.Errorf("%v after %d calls, want %v after %d", err, calls, c.want, c.calls)
 			}
 		})
+	}
+}
+
+// A write must not fail because it was sent to a voter that had just crashed or lost its link.
+func TestWriteSurvivesLostConnection(t *testing.T) {
+	etcd, _ := catalogtest.StartEtcd(t)
+	etcd.Interceptors = []grpc.UnaryClientInterceptor{withLeader}
+	s, err := catalog.Create(t.Context(), etcd.Client("voter"), &argonv1.Cluster{Id: "c", Name: "test"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	etcd.Freeze("voter")
+	created := make(chan error)
+	go func() {
+		txn := s.Txn()
+		txn.Create(&argonv1.Server{Meta: &argonv1.Meta{Id: "s", Name: "s"}})
+		created <- txn.Commit(t.Context())
+	}()
+	time.Sleep(100 * time.Millisecond) // Let the client send the request.
+	etcd.Cut("voter")
+	etcd.Heal("voter")
+	if err := <-created; err != nil {
+		t.Error(err)
 	}
 }
