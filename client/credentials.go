@@ -219,11 +219,15 @@ func (c *Credentials) tlsConfig() (*tls.Config, error) {
 	if !roots.AppendCertsFromPEM(c.CA) {
 		return nil, errors.New("client certificate: CA file contains no certificate")
 	}
-	return &tls.Config{
+	config := &tls.Config{
 		MinVersion:   tls.VersionTLS13,
 		Certificates: pairs,
 		RootCAs:      roots,
 		ServerName:   serverName,
 		NextProtos:   []string{"h2"},
-	}, nil
+	}
+	if len(pairs) == 0 { // A client certificate is renewed together with its CA, but a token outlives the CA.
+		trustSuccessors(config, parseCAs(c.CA))
+	}
+	return config, nil
 }

@@ -56,13 +56,12 @@ func (s *Session) listedServers() string {
 	return strings.Join(servers, ",")
 }
 
-// refreshTimeout bounds the time that refreshServers adds to a command.
+// refreshTimeout bounds the time that refreshCredentials adds to a command.
 const refreshTimeout = 2 * time.Second
 
-// refreshServers updates the server list saved with the client certificate, and moves the
-// responding server to the front of the list. The command has already succeeded, so errors are
-// ignored.
-func (s *Session) refreshServers(ctx context.Context, c *client.Client) {
+// refreshCredentials updates a login's CA certificates and the saved server list, and moves the responding
+// server to the front of the list. The command has already succeeded, so errors are ignored.
+func (s *Session) refreshCredentials(ctx context.Context, c *client.Client) {
 	answered := c.LastServer()
 	dir, err := s.CredentialsDir()
 	if answered == "" || err != nil {
@@ -70,6 +69,9 @@ func (s *Session) refreshServers(ctx context.Context, c *client.Client) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
+	if !client.HasCertificate(dir) {
+		_ = c.RefreshCA(ctx, dir)
+	}
 	list, err := query.ListServers(ctx, c)
 	if err != nil {
 		return

@@ -103,7 +103,7 @@ func (s *Session) WithClient(run func(ctx context.Context, c *client.Client, arg
 		if err := run(ctx, c, args); err != nil {
 			return err
 		}
-		s.refreshServers(ctx, c)
+		s.refreshCredentials(ctx, c)
 		return nil
 	}
 }
