@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -45,9 +46,12 @@ func (a *CA) CertifySuccession(next *CA, clusterID string, incarnation uint32, n
 // of the cluster. If so, it returns the recovered cluster's incarnation number, which increases
 // with each recovery. Otherwise it returns 0.
 func supersededBy(chain []*x509.Certificate, ca *x509.Certificate) uint32 {
+	// A CA has two successors if the cluster was recovered during a CA rotation.
+	known := []*x509.Certificate{ca}
 	for _, c := range chain[min(1, len(chain)):] {
 		incarnation := successionOf(c)
-		if incarnation == 0 || c.CheckSignatureFrom(ca) != nil {
+		isIssuer := func(ca *x509.Certificate) bool { return c.CheckSignatureFrom(ca) == nil }
+		if incarnation == 0 || slices.ContainsFunc(known, c.Equal) || !slices.ContainsFunc(known, isIssuer) {
 			continue
 		}
 		// Anyone who has seen a succession certificate can replay it. Accept it as proof only if
@@ -55,7 +59,7 @@ func supersededBy(chain []*x509.Certificate, ca *x509.Certificate) uint32 {
 		if chain[0].CheckSignatureFrom(c) == nil {
 			return incarnation
 		}
-		ca = c
+		known = append(known, c)
 	}
 	return 0
 }

@@ -41,6 +41,13 @@ func TestSuccessionIsProven(t *testing.T) {
 	if n := supersededBy(append(chainOf(t, show(second)), succession), first.Cert); n != 2 {
 		t.Errorf("valid proof: got incarnation %d, want 2", n)
 	}
+	abandoned, err := first.CertifySuccession(newTestCA(t), "c", 1, now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if n := supersededBy(append(chainOf(t, show(second)), abandoned, succession), first.Cert); n != 2 {
+		t.Errorf("proof of a recovery during a CA rotation: got incarnation %d, want 2", n)
+	}
 	third := newTestCA(t) // The second incarnation has rotated its CA.
 	change, err := second.CertifySuccession(third, "c", 2, now)
 	if err != nil {
