@@ -502,6 +502,8 @@ type Subvolume struct {
 	Problem string `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The subvolume has been deleted or abandoned, so the share's record can be deleted.
 	Released bool `protobuf:"varint,9,opt,name=released,proto3" json:"released,omitempty"`
+	// Clients cannot remove the subvolume's RADOS namespace from its file layout.
+	LayoutProtected bool `protobuf:"varint,10,opt,name=layout_protected,json=layoutProtected,proto3" json:"layout_protected,omitempty"`
 	// The restore job that is writing the share's files. The share is not served until this is cleared.
 	BackupJobId   string `protobuf:"bytes,20,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -597,6 +599,13 @@ func (x *Subvolume) GetProblem() string {
 func (x *Subvolume) GetReleased() bool {
 	if x != nil {
 		return x.Released
+	}
+	return false
+}
+
+func (x *Subvolume) GetLayoutProtected() bool {
+	if x != nil {
+		return x.LayoutProtected
 	}
 	return false
 }
@@ -1328,7 +1337,7 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\vinstance_id\x18\x04 \x01(\tR\n" +
 	"instanceId\x12\x1a\n" +
 	"\binstance\x18\x05 \x01(\rR\binstance\x12\x1b\n" +
-	"\tserver_id\x18\x06 \x01(\tR\bserverId\"\xdb\x02\n" +
+	"\tserver_id\x18\x06 \x01(\tR\bserverId\"\x86\x03\n" +
 	"\tSubvolume\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x12\x1d\n" +
 	"\n" +
@@ -1340,7 +1349,9 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\x04path\x18\x06 \x01(\tR\x04path\x129\n" +
 	"\tsnapshots\x18\a \x03(\v2\x1b.argon.v1.SubvolumeSnapshotR\tsnapshots\x12\x18\n" +
 	"\aproblem\x18\b \x01(\tR\aproblem\x12\x1a\n" +
-	"\breleased\x18\t \x01(\bR\breleased\x12\"\n" +
+	"\breleased\x18\t \x01(\bR\breleased\x12)\n" +
+	"\x10layout_protected\x18\n" +
+	" \x01(\bR\x0flayoutProtected\x12\"\n" +
 	"\rbackup_job_id\x18\x14 \x01(\tR\vbackupJobId\"}\n" +
 	"\x11SubvolumeSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +

@@ -148,6 +148,9 @@ func nextStep(st *catalog.State, g *argonv1.App) step {
 			return takeSnapshot(s.GetName())
 		}
 	}
+	if !want.GetLayoutProtected() { // An earlier version created the subvolume.
+		return protectLayout
+	}
 	return nil
 }
 
@@ -176,8 +179,14 @@ func create(want *argonv1.Subvolume) step {
 		path, err := v.Authorize(ctx)
 		return func(s *argonv1.Subvolume) {
 			s.Path, s.QuotaBytes, s.SourceShareId, s.SourceSnapshot = path, desiredQuota(want), "", ""
+			s.LayoutProtected = true
 		}, err
 	}
+}
+
+func protectLayout(ctx context.Context, v cephfs.Subvolume) (func(*argonv1.Subvolume), error) {
+	_, err := v.Authorize(ctx)
+	return func(s *argonv1.Subvolume) { s.LayoutProtected = true }, err
 }
 
 func resize(bytes uint64) step {

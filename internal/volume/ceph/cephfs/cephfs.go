@@ -91,7 +91,7 @@ func (s Subvolume) info(ctx context.Context) (l location, err error) {
 	return l, err
 }
 
-// Authorize creates the subvolume's two users, and returns its path in the file system. The users
+// Authorize creates the subvolume's two users, protects its layout, and returns its path. The users
 // lack the MDS flags "p" and "s", so they can neither change the quota nor take snapshots.
 func (s Subvolume) Authorize(ctx context.Context) (path string, err error) {
 	info, err := s.info(ctx)
