@@ -48,8 +48,7 @@ func Available() bool {
 func MonHost(addresses ...string) string {
 	var vectors []string
 	for _, a := range addresses {
-		vectors = append(vectors, fmt.Sprintf("[v2:%s,v1:%s]",
-			net.JoinHostPort(a, strconv.Itoa(cephrecord.MonitorPort)), net.JoinHostPort(a, strconv.Itoa(cephrecord.LegacyMonitorPort))))
+		vectors = append(vectors, fmt.Sprintf("[v2:%s]", net.JoinHostPort(a, strconv.Itoa(cephrecord.MonitorPort))))
 	}
 	return strings.Join(vectors, ",")
 }
@@ -81,8 +80,13 @@ run_dir = %s
 crash_dir = %s/crash
 crush_location = %s
 mgr_module_path = %s
-%s`, n.FSID, n.Monitors, n.Address, !ipv6, ipv6, cephrecord.FirstDaemonPort, cephrecord.LastDaemonPort, n.RunDir, n.Dir,
-		strings.Join(append(n.Location.parents(), "host="+n.Location.Host), " "), modulePath, classDirOption()+cephcli.FailoverOptions+fixedOptions)
+%s
+# A new monitor ignores ms_bind_msgr1, and would also listen for the legacy protocol.
+[mon]
+public_addrv = %s
+`, n.FSID, n.Monitors, n.Address, !ipv6, ipv6, cephrecord.FirstDaemonPort, cephrecord.LastDaemonPort, n.RunDir, n.Dir,
+		strings.Join(append(n.Location.parents(), "host="+n.Location.Host), " "), modulePath,
+		classDirOption()+cephcli.FailoverOptions+fixedOptions, MonHost(n.Address))
 }
 
 // classDirOption returns the line that locates the OSDs' plugins, which RBD needs, or "" to keep the
