@@ -3,6 +3,7 @@ package filter
 import (
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"net"
 	"os"
 	"strconv"
@@ -16,8 +17,8 @@ import (
 )
 
 // The host and its workloads share one conntrack table, and the kernel drops the host's new
-// connections when that table is full. Each NIC of a workload may therefore fill only a fraction of
-// the table.
+// connections when that table is full. Each NIC, each project and all workloads together may therefore
+// fill only a fraction of the table.
 
 const (
 	// conntrackTable is the nftables table that limits the tracked connections per
@@ -27,6 +28,9 @@ const (
 	conntrackMax   = "/proc/sys/net/netfilter/nf_conntrack_max"
 	// conntrackShare sets the limit: one NIC may fill 1/conntrackShare of the conntrack table.
 	conntrackShare = 4
+	// projectShares and totalShares are the limits of a project and of all workloads, as multiples of a
+	// NIC's limit.
+	projectShares, totalShares = 2, 3
 	// conntrackBuckets is the number of counters per NIC. Connections are spread over the
 	// counters by flow hash, because the kernel walks a counter's whole connection list each time
 	// it adds a connection.
@@ -49,7 +53,8 @@ func limitConntrack(networks []layout.Network) error {
 }
 
 // limitConnections installs rules that limit the number of tracked connections per NIC. Once a
-// NIC has approximately the given number of connections, its new connections are dropped.
+// NIC has approximately the given number of connections, its new connections are dropped. The limits of
+// a project and of all workloads are multiples of that number.
 // limitConnections does nothing on a kernel without the nft_connlimit or nft_hash module.
 func limitConnections(networks []layout.Network, limit uint32) error {
 	c, err := nftables.New(nftables.WithSockOptions(largeBuffers))
@@ -74,15 +79,48 @@ func limitConnections(networks []layout.Network, limit uint32) error {
 			r.add(limitAllowedMACs(counts, limit, n, m)...)
 		}
 	}
+	if err := limitGroups(c, r, networks, limit); err != nil {
+		return err
+	}
 	if err := c.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
 		return fmt.Errorf("update table %s: %w", conntrackTable, err)
 	}
 	return nil
 }
 
+// limitGroups adds the limits of each project and of all workloads. Narrower limits come first, so that a
+// dropped connection is not charged to a wider group.
+func limitGroups(c *nftables.Conn, r rules, networks []layout.Network, limit uint32) error {
+	counts := &nftables.Set{
+		Table: r.chain.Table, Name: "by_group", Dynamic: true, Size: conntrackSetSize, KeyType: nftables.TypeMark,
+	}
+	if err := c.AddSet(counts, nil); err != nil {
+		return err
+	}
+	// A group owns a range of buckets. A larger group has more buckets, so that their lists stay short.
+	charge := func(firstBucket, shares uint32) exprs {
+		bucket := &expr.Hash{
+			Type: expr.HashTypeSym, Offset: firstBucket, Modulus: shares * conntrackBuckets, DestRegister: keyRegister,
+		}
+		return dropIfFull(counts, limit, exprs{bucket})
+	}
+	for _, n := range networks {
+		r.add(join(from(n.Bridge()+"\x00"), charge(firstProjectBucket(n.Project), projectShares)))
+	}
+	r.add(join(from(bridges), charge(0, totalShares)))
+	return nil
+}
+
+// firstProjectBucket returns the start of a project's range of buckets, in the upper half of the key space.
+// It depends only on the project, because the counts outlive the rules.
+func firstProjectBucket(project string) uint32 {
+	hash := crc32.ChecksumIEEE([]byte(project)) | 1<<31
+	return hash - hash%(projectShares*conntrackBuckets)
+}
+
 // These registers hold the key of a connection counter.
 const (
-	bridgeRegister = unix.NFT_REG32_00
+	keyRegister    = unix.NFT_REG32_00
 	macRegister    = unix.NFT_REG32_04
 	bucketRegister = unix.NFT_REG32_06
 )
@@ -90,16 +128,22 @@ const (
 // dropOverLimit charges a new connection to the MAC address that loadMAC puts in macRegister, and drops
 // the packet if that address has reached the limit.
 func dropOverLimit(counts *nftables.Set, limit uint32, loadMAC expr.Any) exprs {
-	over := &expr.Connlimit{Count: max(1, limit/conntrackBuckets), Flags: expr.NFT_CONNLIMIT_F_INV}
-	return join(conntrackBits(expr.CtKeySTATE, expr.CtStateBitNEW), exprs{
-		&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: bridgeRegister},
+	return dropIfFull(counts, limit, exprs{
+		&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: keyRegister},
 		loadMAC,
 		&expr.Hash{Type: expr.HashTypeSym, Modulus: conntrackBuckets, DestRegister: bucketRegister},
-		&expr.Dynset{
-			SrcRegKey: bridgeRegister, SetName: counts.Name, SetID: counts.ID, Operation: unix.NFT_DYNSET_OP_ADD,
-			Exprs: []expr.Any{over},
-		},
-	}, drop)
+	})
+}
+
+// dropIfFull charges a new connection to the bucket whose key starts in keyRegister after loadKey, and drops
+// the packet if that bucket is full.
+func dropIfFull(counts *nftables.Set, limit uint32, loadKey exprs) exprs {
+	over := &expr.Connlimit{Count: max(1, limit/conntrackBuckets), Flags: expr.NFT_CONNLIMIT_F_INV}
+	charge := &expr.Dynset{
+		SrcRegKey: keyRegister, SetName: counts.Name, SetID: counts.ID, Operation: unix.NFT_DYNSET_OP_ADD,
+		Exprs: []expr.Any{over},
+	}
+	return join(conntrackBits(expr.CtKeySTATE, expr.CtStateBitNEW), loadKey, exprs{charge}, drop)
 }
 
 // limitAllowedMACs returns rules that charge the connections from a NIC's extra MAC addresses to the NIC.

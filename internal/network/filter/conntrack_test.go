@@ -1,6 +1,7 @@
 package filter
 
 import (
+	"fmt"
 	"net"
 	"os/exec"
 	"testing"
@@ -36,17 +37,7 @@ func TestOneWorkloadCannotFillConntrack(t *testing.T) {
 		w.machine.Do(exec.Command("ip", "link", "set", "eth0", "address", sender.mac).Run)
 		w.apply()
 		w.server.Do(setLimit)
-		w.machine.Do(func() error {
-			conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.ParseIP(sender.ip)})
-			if err != nil {
-				return err
-			}
-			defer conn.Close()
-			for i := 0; i < 8*limit && err == nil; i++ {
-				_, err = conn.WriteToUDP([]byte{0}, &net.UDPAddr{IP: net.ParseIP(externalAddress), Port: 10000 + round*8*limit + i})
-			}
-			return err
-		})
+		w.machine.Do(func() error { return openFlows(sender.ip, 10000+round*8*limit, 8*limit) })
 	}
 	w.server.Do(func() error {
 		flows, err := netlink.ConntrackTableList(netlink.ConntrackTable, netlink.FAMILY_V4)
@@ -59,4 +50,48 @@ func TestOneWorkloadCannotFillConntrack(t *testing.T) {
 	if !reaches(t, w.db, "10.7.0.3", externalAddress+":80") {
 		t.Error("another workload cannot connect")
 	}
+}
+
+func TestManyWorkloadsCannotFillConntrack(t *testing.T) {
+	const limit = 4 * conntrackBuckets
+	w := newTestbed(t)
+	for i, step := range []struct {
+		project string
+		want    int
+	}{
+		{"a", limit},
+		{"a", projectShares * limit},
+		{"a", projectShares * limit},
+		{"b", totalShares * limit},
+		{"b", totalShares * limit},
+		{"c", totalShares * limit},
+	} {
+		// A new MAC address makes the workload count as another NIC.
+		address := fmt.Sprintf("52:54:00:00:01:%02x", i)
+		w.network.Project, w.network.Members[0].MAC = step.project, address
+		w.machine.Do(exec.Command("ip", "link", "set", "eth0", "address", address).Run)
+		w.apply()
+		w.server.Do(func() error { return limitConnections([]layout.Network{w.network}, limit) })
+		w.machine.Do(func() error { return openFlows(webAddress, 10000+i*8*limit, 8*limit) })
+		w.server.Do(func() error {
+			flows, err := netlink.ConntrackTableList(netlink.ConntrackTable, netlink.FAMILY_V4)
+			if len(flows) < step.want-limit*3/4 || len(flows) > step.want+limit/4 {
+				t.Errorf("after NIC %d, %d connections are tracked, want about %d", i, len(flows), step.want)
+			}
+			return err
+		})
+	}
+}
+
+// openFlows sends a UDP packet to each of n ports of the external host.
+func openFlows(source string, firstPort, n int) error {
+	conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.ParseIP(source)})
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	for i := 0; i < n && err == nil; i++ {
+		_, err = conn.WriteToUDP([]byte{0}, &net.UDPAddr{IP: net.ParseIP(externalAddress), Port: firstPort + i})
+	}
+	return err
 }

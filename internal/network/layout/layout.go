@@ -40,6 +40,8 @@ func Burst(rate uint64) uint32 { return uint32(min(max(rate/50, 128<<10), math.M
 type Network struct {
 	ID, Name string
 	Number   uint32
+	// Project is the project that owns the network.
+	Project string `json:"-"`
 	// LAN is the name of the host bridge of a bridged network (see bridged.go). If the network uses
 	// a VLAN, LAN may name a NIC instead. LAN is empty for an overlay network. Most of the
 	// remaining fields apply only to overlays.
@@ -227,6 +229,7 @@ func network(st *catalog.State, serverID string, n *argonv1.Network) Network {
 	o := n.GetSpec().GetOverlay()
 	is := Network{
 		ID: n.GetMeta().GetId(), Name: n.GetMeta().GetName(), Number: n.GetVni(), LAN: lanDevice(n), VLAN: n.GetSpec().GetBridged().GetVlan(), Subnets: record.Subnets(n),
+		Project:  n.GetMeta().GetProject(),
 		Isolated: o.GetIsolated(), NAT: o != nil && !o.GetNoNat() && !o.GetIsolated(),
 		Encrypted: o.GetEncrypted(), Peers: peers(st, serverID, n), CustomMTU: int(o.GetMtu()), Learning: learns(st, n),
 	}
