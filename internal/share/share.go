@@ -50,6 +50,8 @@ type Client struct {
 	// workload is assigned to, or empty if it is not running.
 	Workload bool   `json:"workload,omitempty"`
 	ServerID string `json:"server_id,omitempty"`
+	// MigrationID identifies the workload's last live migration, if it had one.
+	MigrationID string `json:"migration_id,omitempty"`
 }
 
 // Match returns the entry that applies to an address, and reports whether the address has access.

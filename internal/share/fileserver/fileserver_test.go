@@ -24,6 +24,10 @@ func exportOn(fileServer, workload string) share.Export {
 }
 
 func TestCanReclaim(t *testing.T) {
+	migrated := func(e share.Export) share.Export {
+		e.Clients[0].MigrationID = "M"
+		return e
+	}
 	for _, c := range []struct {
 		name, client string
 		before, now  share.Export
@@ -34,6 +38,8 @@ func TestCanReclaim(t *testing.T) {
 		{"migrated between other servers", "10.0.0.5", exportOn("a", "c"), exportOn("b", "d"), true},
 		{"still assigned to the old server", "10.0.0.5", exportOn("a", "a"), exportOn("b", "a"), true},
 		{"migrated while the file server crashed", "10.0.0.5", exportOn("a", "a"), exportOn("a", "c"), true},
+		{"migrated after the crash", "10.0.0.5", exportOn("a", "a"), migrated(exportOn("b", "c")), true},
+		{"fenced after a migration", "10.0.0.5", migrated(exportOn("a", "a")), migrated(exportOn("b", "c")), false},
 		{"drained with the file server", "10.0.0.5", share.Export{}, exportOn("b", "c"), true},
 		{"stopped", "10.0.0.5", share.Export{}, exportOn("b", ""), false},
 		{"external host", "192.0.2.7", exportOn("a", "a"), exportOn("b", "c"), true},

@@ -154,7 +154,8 @@ func canReclaim(address netip.Addr, before, now share.Export) bool {
 		return true
 	}
 	// The share has failed over. A workload that ran on the lost server and is now assigned to
-	// another one was fenced there, and has lost its memory.
+	// another one was fenced there, and has lost its memory, unless it left by live migration.
 	earlier, _ := before.Match(address)
-	return earlier.ServerID != lost || client.ServerID == lost
+	migrated := client.MigrationID != "" && client.MigrationID != earlier.MigrationID
+	return earlier.ServerID != lost || client.ServerID == lost || migrated
 }

@@ -98,6 +98,7 @@ func Export(st *catalog.State, fileServer *argonv1.Machine) share.Export {
 		for _, a := range Addresses(m, NetworkID(fileServer.GetSpec())) {
 			e.Clients = append(e.Clients, share.Client{
 				Prefix: netip.PrefixFrom(a, a.BitLen()), ReadOnly: !writes || settings.GetReadOnly(), Workload: true, ServerID: m.GetAssignment().GetServerId(),
+				MigrationID: m.GetAssignment().GetLastMigration().GetId(),
 			})
 		}
 	}
