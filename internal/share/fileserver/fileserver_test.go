@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/argon-cluster/argon/internal/share"
 )
@@ -115,8 +116,10 @@ func TestWatchdog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// Ganesha responds twice, each time after one failure fewer than the limit, and then hangs.
 		pings, readied := 0, 0
+		var lastResponse time.Time
 		err := watchdog(t.Context(), func(ctx context.Context) error {
 			if pings++; pings == maxFailedPings || pings == 2*maxFailedPings {
+				lastResponse = time.Now()
 				return nil
 			}
 			<-ctx.Done()
@@ -124,6 +127,9 @@ func TestWatchdog(t *testing.T) {
 		}, func() { readied++ })
 		if !errors.Is(err, context.DeadlineExceeded) || pings != 3*maxFailedPings || readied != 1 {
 			t.Errorf("watchdog returned %v after %d pings and %d calls of ready", err, pings, readied)
+		}
+		if got, want := time.Since(lastResponse), (maxFailedPings+1)*pingInterval; got != want {
+			t.Errorf("the hang was detected after %v of simulated time, want %v", got, want)
 		}
 	})
 }

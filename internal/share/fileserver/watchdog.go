@@ -3,6 +3,7 @@ package fileserver
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -27,6 +28,7 @@ func watchdog(ctx context.Context, ping func(context.Context) error, ready func(
 	for failed, responded := 0, false; ; {
 		attempt, cancel := context.WithTimeout(ctx, pingInterval)
 		err := ping(attempt)
+		timedOut := errors.Is(attempt.Err(), context.DeadlineExceeded)
 		cancel()
 		if failed++; err == nil {
 			failed = 0
@@ -37,6 +39,9 @@ func watchdog(ctx context.Context, ping func(context.Context) error, ready func(
 		}
 		if failed == maxFailedPings {
 			return fmt.Errorf("no response from NFS-Ganesha to %d pings: %w", failed, err)
+		}
+		if responded && timedOut { // The timeout replaces the pause, except during a slow start.
+			continue
 		}
 		if err := backoff.Sleep(ctx, pingInterval); err != nil {
 			return err
