@@ -204,7 +204,7 @@ func (mg *migrations) abort(ctx context.Context, m *argonv1.Machine, g *guest, w
 		}
 	}
 	if err := mg.recordFailure(ctx, m, why); err != nil {
-		return err
+		return err // The disks stay detached until the view shows which server owns the machine.
 	}
 	mg.table.update(func() {
 		if g != nil {
@@ -232,7 +232,7 @@ func (g *guest) cancelTransfer(ctx context.Context) error {
 }
 
 // recordFailure removes the migration from the machine's record and stores the reason for its
-// failure.
+// failure. It returns reconcile.ErrStale if the migration has already ended, possibly with a handover.
 func (mg *migrations) recordFailure(ctx context.Context, m *argonv1.Machine, why string) error {
 	ctx, cancel := reconcile.WriteContext(ctx)
 	defer cancel()
@@ -246,7 +246,7 @@ func (mg *migrations) recordFailure(ctx context.Context, m *argonv1.Machine, why
 		return nil
 	})
 	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
-		return nil
+		return reconcile.ErrStale
 	}
 	if err != nil {
 		return fmt.Errorf("save the migration failure in the catalog: %w", err)

@@ -84,3 +84,23 @@ func TestStaleReportIsRejected(t *testing.T) {
 		t.Errorf("stale report returned %v, want ErrStale", err)
 	}
 }
+
+// The source plans an abort if its view does not show the handover yet. It must not reattach the disks.
+func TestAbortAfterHandoverKeepsDisksDetached(t *testing.T) {
+	w := agenttest.NewCatalog(t)
+	m := &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 2},
+	}
+	if err := w.Store.Machines.Create(t.Context(), m); err != nil {
+		t.Fatal(err)
+	}
+	seen := proto.CloneOf(m)
+	seen.Assignment = &argonv1.Assignment{
+		ServerId: "a", Epoch: 1, Migration: &argonv1.Migration{Id: "i", ToServerId: "b", Epoch: 2},
+	}
+	g := &guest{guestSeen: guestSeen{phase: guestPhase{is: handingOver, of: "i"}}}
+	err := newReconciler(w.Env("a"), Options{}).migrations.abort(t.Context(), seen, g, "source server was interrupted")
+	if !errors.Is(err, reconcile.ErrStale) || g.phase.is != handingOver {
+		t.Errorf("abort returned %v and left the phase %q, want ErrStale and %q", err, g.phase.is, handingOver)
+	}
+}
