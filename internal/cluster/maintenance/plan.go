@@ -24,6 +24,8 @@ type load struct {
 	// full is set if the catalog is marked as full. alarm is set if etcd's NOSPACE alarm blocks
 	// writes.
 	full, alarm bool
+	// disarmed is set if the alarm was cleared, and the catalog has not been marked as full since then.
+	disarmed bool
 	// diskFull is set if the only voter's file system is full.
 	diskFull bool
 	// floor is the number of database bytes that were in use after the last compaction, or 0 if
@@ -125,6 +127,8 @@ func (l load) marking() maintenanceStep {
 		return maintenanceStep{kind: markFull, reason: "the file system of the only voter's data directory is full"}
 	case !l.full && used >= l.quota/10*9:
 		return maintenanceStep{kind: markFull, reason: "90% of the quota is used"}
+	case !l.full && l.disarmed: // Marking emits the event that the alarm has blocked.
+		return maintenanceStep{kind: markFull, reason: "the database file reached etcd's size limit"}
 	case l.full && !l.diskFull && used < l.quota/20*17:
 		return maintenanceStep{kind: clearFull, reason: "space is available again"}
 	}

@@ -50,6 +50,7 @@ func TestPlanMaintenance(t *testing.T) {
 		{"large files", func(l *load) {
 			l.quota, l.members = 1000*mib, []memberLoad{{id: 1, size: 800 * mib, used: 100 * mib, isLeader: true}, {id: 2, size: 800 * mib, used: 100 * mib}}
 		}, noMaintenance, 0},
+		{"alarm cleared before it was reported", func(l *load) { l.disarmed = true }, markFull, 0},
 		{"alarm with history", func(l *load) { l.alarm = true; l.members[0].size, l.members[0].used = 2000, 1900 }, compact, 0},
 		{"alarm with free pages", func(l *load) {
 			l.alarm, l.history = true, false

@@ -170,6 +170,7 @@ type maintainer struct {
 	counted  bool
 	recounts int
 	swept    time.Duration // swept is the time of the last sweep, or 0 if there was none.
+	disarmed bool          // See load.disarmed.
 }
 
 // pass takes one step to keep etcd within its quota, such as a compaction or a defragmentation. It
@@ -200,6 +201,8 @@ func (u *maintainer) measure(ctx context.Context, st *catalog.State) (load, erro
 	for _, a := range server.Alarms() {
 		l.alarm = l.alarm || a.GetAlarm() == etcdserverpb.AlarmType_NOSPACE
 	}
+	u.disarmed = u.disarmed && !l.full
+	l.disarmed = u.disarmed
 	u.before, u.now = u.now, server.KV().Rev()
 	own := memberLoad{id: u.etcd.ID(), size: server.Backend().Size(), used: server.Backend().SizeInUse(), isLeader: true}
 	if u.floor = min(u.floor, own.used); u.floor == 0 && u.compacted > 0 {
@@ -279,7 +282,7 @@ func (u *maintainer) execute(ctx context.Context, step maintenanceStep) error {
 				return err
 			}
 		}
-		u.counted = true
+		u.counted, u.disarmed = true, true
 	}
 	return nil
 }
