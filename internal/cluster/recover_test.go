@@ -189,7 +189,9 @@ func (s *testServer) untilSuperseded() error {
 	s.loops.Go(func() { _ = view.Run(ctx) })
 	s.loops.Go(func() { _ = s.member.Lease.Keep(ctx, s.view, nil, s.renewed) })
 	s.loops.Go(func() {
-		_ = s.member.Election.Lead(ctx, func(ctx context.Context) error { return s.member.Discovery.IntroduceToLostServers(ctx, view) })
+		_ = s.member.Election.Lead(ctx, view, func(ctx context.Context) error {
+			return s.member.Discovery.IntroduceToLostServers(ctx, view)
+		})
 	})
 	return s.member.WatchSuccession(ctx)
 }

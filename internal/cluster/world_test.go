@@ -170,7 +170,7 @@ func (s *testServer) join() {
 			if s.member.Confined() {
 				return nil
 			}
-			return s.member.Election.Lead(ctx, func(ctx context.Context) error {
+			return s.member.Election.Lead(ctx, s.view, func(ctx context.Context) error {
 				s.leading.Store(true)
 				defer s.leading.Store(false)
 				var all sync.WaitGroup

@@ -107,7 +107,7 @@ func (v *voter) run(w *World, address string) error {
 		func() error { return v.member.Lease.Keep(ctx, v.view, nil, func(time.Duration) {}) },
 		func() error { return v.member.Maintenance.Run(ctx, v.view) },
 		func() error {
-			return v.member.Election.Lead(ctx, func(ctx context.Context) error { return w.lead(ctx, v) })
+			return v.member.Election.Lead(ctx, v.view, func(ctx context.Context) error { return w.lead(ctx, v) })
 		},
 	} {
 		v.loops.Go(func() { _ = loop() })

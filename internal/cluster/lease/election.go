@@ -58,8 +58,8 @@ const (
 // Lead runs fn whenever this server is the elected leader, until ctx is done. fn's context is
 // canceled promptly when another server takes over. It is also canceled as soon as this server's
 // lease may have expired. fn must then return soon. Two leaders may overlap briefly, so fn must
-// make its writes conditional on record revisions. Holder.Keep must be running.
-func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) error {
+// make its writes conditional on record revisions. Holder.Keep and the view must be running.
+func (e *Election) Lead(ctx context.Context, view *catalog.View, fn func(context.Context) error) error {
 	p, err := e.Session()
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func (e *Election) Lead(ctx context.Context, fn func(context.Context) error) err
 		// Cancel the attempt when etcd's leader changes, so that a request that is stuck on the
 		// failed voter does not delay the takeover.
 		attempt, end := loop.UntilClosed(ctx, elected)
-		won, err := Campaign(attempt, p, lease, term > claimed)
+		won, err := Campaign(attempt, p, view, lease, term > claimed)
 		end()
 		switch {
 		case won == 0 && chans.IsClosed(elected):
@@ -144,14 +144,17 @@ func readLeader(ctx context.Context, p *etcd.Session) (leaderRecord, error) {
 // this server became the leader, or 0 if it did not. The "claim" argument decides what happens if
 // another server is already the leader. If it is true, Campaign takes over. Otherwise Campaign
 // waits for the leader key to change.
-func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, claim bool) (won int64, err error) {
+func Campaign(
+	ctx context.Context, p *etcd.Session, view *catalog.View, lease clientv3.LeaseID, claim bool,
+) (won int64, err error) {
 	l, err := readLeader(ctx, p)
 	if err != nil {
 		return 0, err
 	}
 	// If the leader key names this server, the key is a leftover from an earlier run or from a lost
 	// lease. The leadership then counts as vacant.
-	if free := l.serverID == "" || l.serverID == p.Identity.ServerID; !free && !claim && !isConfined(ctx, p, l.serverID) {
+	free := l.serverID == "" || l.serverID == p.Identity.ServerID
+	if !free && !claim && !isConfined(view.State(), l.serverID) {
 		return 0, awaitChange(ctx, p, l)
 	}
 	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
@@ -171,11 +174,8 @@ func Campaign(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, clai
 
 // isConfined reports whether a server is known to be confined. A leader that loses the vote role also
 // loses its access to etcd. It cannot resign, and its lease keeps the leader key alive.
-func isConfined(ctx context.Context, p *etcd.Session, serverID string) bool {
-	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
-	defer cancel()
-	s, err := p.Store.Servers.Get(ctx, serverID)
-	return err == nil && record.Confined(s)
+func isConfined(st *catalog.State, serverID string) bool {
+	return st != nil && st.Servers.Has(serverID) && record.Confined(st.Servers.Get(serverID))
 }
 
 // awaitChange waits until the leader key changes or the watch times out.

@@ -38,7 +38,7 @@ type Candidate struct {
 	Member Member
 	// Lead takes part in leader elections until ctx is done, and runs fn whenever this server is
 	// the leader.
-	Lead func(ctx context.Context, fn func(context.Context) error) error
+	Lead func(ctx context.Context, view *catalog.View, fn func(context.Context) error) error
 	// SmallCluster overrides the size up to which every server holds the whole catalog. Zero selects
 	// the default.
 	SmallCluster int
@@ -107,5 +107,5 @@ func (c Candidate) leadUntil(ctx context.Context, view *catalog.View, fn func(co
 		return nil // ctx is done, or the server may no longer lead
 	}
 	defer release()
-	return c.Lead(ctx, fn)
+	return c.Lead(ctx, view, fn)
 }

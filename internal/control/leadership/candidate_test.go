@@ -94,7 +94,7 @@ func runView(t *testing.T) *catalog.View {
 // error from Lead ends Run.
 func TestRunFollowsEligibility(t *testing.T) {
 	m, failed, campaigns := &fakeMember{}, errors.New("leader failed"), 0
-	c := Candidate{Member: m, Lead: func(ctx context.Context, fn func(context.Context) error) error {
+	c := Candidate{Member: m, Lead: func(ctx context.Context, _ *catalog.View, fn func(context.Context) error) error {
 		if campaigns++; campaigns > 1 {
 			return fn(ctx)
 		}
