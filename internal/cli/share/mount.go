@@ -17,9 +17,9 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/hostmount"
-	"github.com/argon-cluster/argon/internal/share/nfsmount"
 )
 
 func mountCommand(sess *session.Session) *cobra.Command {
@@ -136,7 +136,7 @@ func holdCommand() *cobra.Command {
 		Use: "hold", Short: "Hold a server's mount of a share", Example: "  argon share hold", Hidden: true, Args: command.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			<-cmd.Context().Done()
-			return nfsmount.Sync(share.HeldDir)
+			return filetree.SyncFileSystem(share.HeldDir)
 		},
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/host/nsenter"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/nfsmount"
@@ -176,5 +177,5 @@ func (m *Mount) Close() {
 	}
 	abort := func() { _ = nfsmount.Abort(m.dir) } // the daemon repeats this once it has killed the container
 	defer time.AfterFunc(closeTimeout, abort).Stop()
-	_ = nfsmount.Sync(m.dir) // no process is left to receive the error
+	_ = filetree.SyncFileSystem(m.dir) // no process is left to receive the error
 }

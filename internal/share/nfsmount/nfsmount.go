@@ -63,15 +63,3 @@ func Abort(dir string) error {
 	}
 	return nil
 }
-
-// Sync writes back the cached data of the mount at dir.
-func Sync(dir string) error {
-	fd, err := unix.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	if err == nil {
-		err = errors.Join(unix.Syncfs(fd), unix.Close(fd))
-	}
-	if err != nil {
-		return fmt.Errorf("sync the mount at %s: %w", dir, err)
-	}
-	return nil
-}

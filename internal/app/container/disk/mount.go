@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
 	"github.com/argon-cluster/argon/internal/volume/nbd/blockdev"
 )
@@ -192,13 +193,7 @@ func (d *Disk) Close() error {
 }
 
 // Sync makes the buffered writes to the file system durable.
-func (d *Disk) Sync() error {
-	f, err := os.Open(d.opts.At)
-	if err != nil {
-		return err
-	}
-	return errors.Join(unix.Syncfs(int(f.Fd())), f.Close())
-}
+func (d *Disk) Sync() error { return filetree.SyncFileSystem(d.opts.At) }
 
 func (d *Disk) stop() {
 	if d.front != nil {

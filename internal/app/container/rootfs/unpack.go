@@ -13,6 +13,8 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/filetree"
 )
 
 // File names in an unpacked image's directory.
@@ -187,12 +189,7 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, maxBytes int64) err
 		return err
 	}
 	// Sync the tree, because it is reused from now on, even after a power failure.
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return unix.Syncfs(int(f.Fd()))
+	return filetree.SyncFileSystem(dir)
 }
 
 // verifyingReader reads a layer and checks it against the digest in the image.
