@@ -1,9 +1,15 @@
 package daemon
 
 import (
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
@@ -25,6 +31,16 @@ func TestFailoverDespiteBadRecords(t *testing.T) {
 	await := func(name string, wanted func(*argonv1.GetMachineResponse) bool) {
 		callUntil(t, first.Machines.GetMachine, &argonv1.GetMachineRequest{Name: name}, wanted)
 	}
+	var notified atomic.Bool
+	webhook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), "machine hangs is quarantined") {
+			notified.Store(true)
+		}
+	}))
+	defer webhook.Close()
+	callUntil(t, first.Notifiers.CreateNotifier, &argonv1.CreateNotifierRequest{
+		Name: "ops", Spec: &argonv1.NotifierSpec{WebhookUrl: webhook.URL, Delay: durationpb.New(0)},
+	}, anyResponse)
 	create("good", "s2")
 	await("good", runningOn("s2"))
 
@@ -46,6 +62,7 @@ func TestFailoverDespiteBadRecords(t *testing.T) {
 			return strings.Contains(r.GetMachine().GetMachine().GetStatus().GetReason(), cause)
 		})
 	}
+	await("hangs", func(*argonv1.GetMachineResponse) bool { return notified.Load() })
 	if n := first.exits.Load(); n != 1 {
 		t.Errorf("the leader's daemon was restarted %d times, want 1", n)
 	}

@@ -12,8 +12,12 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -101,8 +105,18 @@ func each[T record.Named](r *report, st *catalog.State, kind string, all *catalo
 		if catalog.OwnedByProjects(kind) && project != record.InternalProject {
 			s.needs(catalog.KindProject, project, st.ProjectByKey(project) != nil)
 		}
+		s.validate(checkLimits(any(one).(proto.Message).ProtoReflect()))
 		check(s, one)
 	}
+}
+
+// checkLimits applies the limits of all requests to the spec of a record, if it has a spec.
+func checkLimits(r protoreflect.Message) error {
+	spec := r.Descriptor().Fields().ByName("spec")
+	if spec == nil {
+		return nil
+	}
+	return fieldlimit.Check(r.Get(spec).Message().Interface())
 }
 
 func (s subject) add(level argonv1.FindingLevel, invariant, format string, args ...any) {

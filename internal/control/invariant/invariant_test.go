@@ -72,6 +72,17 @@ func TestCheck(t *testing.T) {
 		"violation leak: snapshot p/v/x": func(st *catalog.State) {
 			st.Volumes.Get("V").Snapshots = []*argonv1.Snapshot{{Id: 1, Name: "x", BackupJobId: "J"}}
 		},
+		"violation valid: project p: description: too long": func(st *catalog.State) {
+			st.Projects.Get("P").Spec = &argonv1.ProjectSpec{Description: strings.Repeat("x", 1<<20)}
+		},
+		"violation valid: network p/n: .* overlaps": func(st *catalog.State) {
+			overlay := &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.0.0.0/24"}}}
+			st.Networks.Get("N").Spec = &argonv1.NetworkSpec{Kind: overlay}
+			st.Networks.Put("O", &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: overlay}})
+		},
+		"violation reference: .* project gone": func(st *catalog.State) {
+			st.BackupTargets.Put("T", &argonv1.BackupTarget{Spec: &argonv1.BackupTargetSpec{Projects: []string{"gone"}}})
+		},
 		"warning quota: project p": func(st *catalog.State) {
 			st.Projects.Get("P").Spec = &argonv1.ProjectSpec{Quota: &argonv1.Quota{Cpus: new(uint64)}}
 		},

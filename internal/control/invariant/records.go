@@ -10,11 +10,14 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/control/ops/deviceops"
 	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/ops/shareops"
 	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // This file has one function with the invariants of each kind of record.
@@ -27,8 +30,8 @@ func checkRecords(r *report, st *catalog.State) {
 	each(r, st, catalog.KindVolume, &st.Volumes, checkVolume)
 	each(r, st, catalog.KindCheckpoint, &st.Checkpoints, checkCheckpoint)
 	each(r, st, catalog.KindImage, &st.Images, checkImage)
-	each(r, st, catalog.KindNetwork, &st.Networks, func(subject, *argonv1.Network) {})
-	each(r, st, catalog.KindSecret, &st.Secrets, func(subject, *argonv1.Secret) {})
+	each(r, st, catalog.KindNetwork, &st.Networks, checkNetwork)
+	each(r, st, catalog.KindSecret, &st.Secrets, noRules)
 	each(r, st, catalog.KindFirewallRule, &st.Firewall, checkFirewallRule)
 	each(r, st, catalog.KindFloatingIP, &st.FloatingIPs, checkFloatingIP)
 	each(r, st, catalog.KindProject, &st.Projects, checkProject)
@@ -37,7 +40,14 @@ func checkRecords(r *report, st *catalog.State) {
 	each(r, st, catalog.KindBackupPolicy, &st.BackupPolicies, checkBackupPolicy)
 	each(r, st, catalog.KindBackupJob, &st.BackupJobs, checkBackupJob)
 	each(r, st, catalog.KindTask, &st.Tasks, checkTask)
+	each(r, st, catalog.KindDevicePool, &st.DevicePools, checkDevicePool)
+	each(r, st, catalog.KindBackupTarget, &st.BackupTargets, checkBackupTarget)
+	each(r, st, catalog.KindNotifier, &st.Notifiers, noRules)
+	each(r, st, catalog.KindStore, &st.Stores, noRules)
 }
+
+// noRules is for a kind that has only the invariants of all records.
+func noRules[T any](subject, T) {}
 
 func checkMachine(s subject, m *argonv1.Machine) {
 	if m.GetRun().GetDesired() == removed {
@@ -68,6 +78,9 @@ func checkApp(s subject, g *argonv1.App) {
 		s.add(Warning, Valid, "%v", err) // The spec is well-formed, but another object has changed.
 	} else {
 		s.validate(err)
+	}
+	if record.IsShare(g) {
+		s.validate(shareops.CheckStored(s.st, g))
 	}
 	checkWorkload(s, g)
 	id := g.GetSpec().GetTemplate().GetContainer().GetImageId()
@@ -159,6 +172,8 @@ func checkCheckpoint(s subject, c *argonv1.Checkpoint) {
 
 func checkImage(s subject, i *argonv1.Image) { s.pending("removal", i.GetRemoving()) }
 
+func checkNetwork(s subject, n *argonv1.Network) { s.validate(networkops.CheckStoredNetwork(s.st, n)) }
+
 func checkFirewallRule(s subject, r *argonv1.FirewallRule) {
 	s.validate(networkops.CheckStoredRule(s.st, r))
 	s.needs(catalog.KindNetwork, r.GetSpec().GetNetworkId(), s.st.Networks.Has(r.GetSpec().GetNetworkId()))
@@ -169,6 +184,7 @@ func checkFloatingIP(s subject, a *argonv1.FloatingIP) {
 	if a.GetRemoving() {
 		return
 	}
+	s.validate(networkops.CheckStoredFloatingIP(a))
 	network, target := a.GetSpec().GetNetworkId(), a.GetSpec().GetTo().GetMachineId()
 	s.needs(catalog.KindNetwork, network, tenancy.Network(s.st, network) != nil)
 	s.needs(catalog.KindMachine, target, s.st.Owns(s.st.Machines.Get(target)))
@@ -196,14 +212,30 @@ func checkUser(s subject, u *argonv1.User) {
 
 func checkGroup(s subject, g *argonv1.Group) { checkRoles(s, g.GetSpec().GetRoles()) }
 
-// checkRoles finds roles that would apply to a future project with the name of a removed one.
 func checkRoles(s subject, roles []*argonv1.RoleBinding) {
 	for _, role := range roles {
-		s.needs(catalog.KindProject, role.GetProject(), s.st.ProjectByKey(record.ProjectKey(role.GetProject())) != nil)
+		checkGrantees(s, role.GetProject())
 	}
 }
 
+// checkGrantees finds grants that would apply to a future project with the name of a removed one.
+func checkGrantees(s subject, projects ...string) {
+	for _, name := range projects {
+		s.needs(catalog.KindProject, name, s.st.ProjectByKey(record.ProjectKey(name)) != nil)
+	}
+}
+
+func checkDevicePool(s subject, p *argonv1.DevicePool) {
+	s.validate(deviceops.CheckStored(p))
+	checkGrantees(s, p.GetSpec().GetProjects()...)
+}
+
+func checkBackupTarget(s subject, t *argonv1.BackupTarget) {
+	checkGrantees(s, t.GetSpec().GetProjects()...)
+}
+
 func checkBackupPolicy(s subject, p *argonv1.BackupPolicy) {
+	s.validate(apps.CheckSchedule(p.GetSpec().GetSchedule(), p.GetSpec().GetTimeZone()))
 	target := p.GetSpec().GetTarget()
 	s.needs(catalog.KindBackupTarget, target, catalog.Named(&s.st.BackupTargets, target) != nil)
 }

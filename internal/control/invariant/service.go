@@ -7,11 +7,10 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // DefaultGrace is how long a violation must persist to be reported, unless the request says otherwise.
@@ -87,7 +86,7 @@ func (s Service) check(ctx context.Context) ([]*argonv1.Finding, error) {
 func (s Service) hosts(ctx context.Context) map[string][]*argonv1.HostResource {
 	hosts := map[string][]*argonv1.HostResource{}
 	var mu sync.Mutex
-	var calls errgroup.Group
+	calls := panics.NewGroup()
 	calls.SetLimit(hostConcurrency)
 	for id := range s.Parts.View.State().Leases.All() {
 		calls.Go(func() error {

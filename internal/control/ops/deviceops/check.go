@@ -71,3 +71,6 @@ func checkSpec(s *argonv1.DevicePoolSpec) error {
 	}
 	return nil
 }
+
+// CheckStored validates a stored device pool.
+func CheckStored(pool *argonv1.DevicePool) error { return checkSpec(pool.GetSpec()) }

@@ -130,3 +130,8 @@ func specOf(st *catalog.State, g *argonv1.App) *argonv1.ShareSpec {
 	}
 	return spec
 }
+
+// CheckStored validates the share that a stored file server app implements.
+func CheckStored(st *catalog.State, g *argonv1.App) error {
+	return checkSpec(g.GetMeta().GetName(), specOf(st, g))
+}
