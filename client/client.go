@@ -136,7 +136,10 @@ func Dial(o Options) (*Client, error) {
 }
 
 func newClient(transport *http.Transport, url string, o Options) *Client {
-	with := connect.WithInterceptors(o.Interceptors...)
+	// Responses are not compressed, because gzip would limit an export to a fraction of a LAN's speed.
+	transport.DisableCompression = true
+	with := connect.WithClientOptions(
+		connect.WithAcceptCompression("gzip", nil, nil), connect.WithInterceptors(o.Interceptors...))
 	header := http.Header{}
 	if o.Project != "" {
 		header.Set(ProjectHeader, o.Project)

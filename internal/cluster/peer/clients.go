@@ -34,7 +34,7 @@ const (
 	PingTimeout = 5 * time.Second
 )
 
-// maxPeerResponse limits the size in bytes of one message from another server, after decompression.
+// maxPeerResponse limits the size in bytes of one message from another server.
 // The limit is needed because that server may be confined and is then untrusted. A legitimate
 // stream carries at most 1 MiB of data per message.
 const maxPeerResponse = 8 << 20
@@ -96,6 +96,7 @@ func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 	}
 	c := &peerClient{url: at, alternate: alternate, http: &http.Client{Transport: client.WithCancellation(&http.Transport{
 		DialContext:         dial,
+		DisableCompression:  true,
 		TLSClientConfig:     p.config(serverID),
 		TLSHandshakeTimeout: HandshakeTimeout,
 		IdleConnTimeout:     IdleTimeout,
@@ -128,69 +129,52 @@ func (p *Clients) Follow(ctx context.Context, at *argonv1.Server) (catalog.Strea
 	return argonv1connect.NewCatalogServiceClient(c.http, c.url).FollowCatalog(ctx)
 }
 
-// Machines implements rpc.Peers.
-func (p *Clients) Machines(serverID string) (argonv1connect.MachineServiceClient, error) {
+// service returns a client for one service of a server. It declines compressed responses, because gzip is
+// slower than the network.
+func service[C any](
+	p *Clients, serverID string, create func(connect.HTTPClient, string, ...connect.ClientOption) C,
+) (none C, _ error) {
 	c, err := p.api(serverID)
 	if err != nil {
-		return nil, err
+		return none, err
 	}
-	return argonv1connect.NewMachineServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
+	uncompressed := connect.WithAcceptCompression("gzip", nil, nil)
+	return create(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse), uncompressed), nil
+}
+
+// Machines implements rpc.Peers.
+func (p *Clients) Machines(serverID string) (argonv1connect.MachineServiceClient, error) {
+	return service(p, serverID, argonv1connect.NewMachineServiceClient)
 }
 
 // Apps implements rpc.Peers.
 func (p *Clients) Apps(serverID string) (argonv1connect.AppServiceClient, error) {
-	c, err := p.api(serverID)
-	if err != nil {
-		return nil, err
-	}
-	return argonv1connect.NewAppServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
+	return service(p, serverID, argonv1connect.NewAppServiceClient)
 }
 
 // Volumes implements rpc.Peers.
 func (p *Clients) Volumes(serverID string) (argonv1connect.VolumeServiceClient, error) {
-	c, err := p.api(serverID)
-	if err != nil {
-		return nil, err
-	}
-	return argonv1connect.NewVolumeServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
+	return service(p, serverID, argonv1connect.NewVolumeServiceClient)
 }
 
 // Servers implements rpc.Peers.
 func (p *Clients) Servers(serverID string) (argonv1connect.ServerServiceClient, error) {
-	c, err := p.api(serverID)
-	if err != nil {
-		return nil, err
-	}
-	return argonv1connect.NewServerServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
+	return service(p, serverID, argonv1connect.NewServerServiceClient)
 }
 
 // Images implements rpc.Peers.
 func (p *Clients) Images(serverID string) (argonv1connect.ImageServiceClient, error) {
-	c, err := p.api(serverID)
-	if err != nil {
-		return nil, err
-	}
-	return argonv1connect.NewImageServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse)), nil
+	return service(p, serverID, argonv1connect.NewImageServiceClient)
 }
 
-// Backups implements rpc.Peers. Responses are not compressed, because gzip is slower than the network.
+// Backups implements rpc.Peers.
 func (p *Clients) Backups(serverID string) (argonv1connect.BackupServiceClient, error) {
-	c, err := p.api(serverID)
-	if err != nil {
-		return nil, err
-	}
-	return argonv1connect.NewBackupServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse), connect.WithAcceptCompression("gzip", nil, nil)), nil
+	return service(p, serverID, argonv1connect.NewBackupServiceClient)
 }
 
 // Metrics returns a client for a server's MetricsService.
 func (p *Clients) Metrics(serverID string) (argonv1connect.MetricsServiceClient, error) {
-	c, err := p.api(serverID)
-	if err != nil {
-		return nil, err
-	}
-	// Most responses are empty, and compressing one costs more than the rest of the call.
-	uncompressed := connect.WithAcceptCompression("gzip", nil, nil)
-	return argonv1connect.NewMetricsServiceClient(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse), uncompressed), nil
+	return service(p, serverID, argonv1connect.NewMetricsServiceClient)
 }
 
 // SecretsAt returns a client for the secret service of s.

@@ -17,7 +17,9 @@ import (
 
 func TestPeersLimitResponses(t *testing.T) {
 	p := peersOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Respond with 9 MiB of zeros, which compress to a few kilobytes on the wire.
+		if encoding := r.Header.Get("Accept-Encoding"); encoding != "" {
+			t.Errorf("%s asks for a response in %s, which slows down copies", r.URL.Path, encoding)
+		}
 		connect.NewUnaryHandlerSimple(r.URL.Path, func(context.Context, *argonv1.FetchImageRequest) (*argonv1.FetchImageResponse, error) {
 			return &argonv1.FetchImageResponse{Data: make([]byte, 9<<20)}, nil
 		}).ServeHTTP(w, r)
