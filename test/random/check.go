@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/invariant"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -131,7 +132,7 @@ func CheckChange(before, after *catalog.State) error {
 			continue
 		}
 		if quota := project.GetSpec().GetQuota(); quota != nil {
-			if _, err := tenancy.CheckQuota(quota, tenancy.UsageOf(before), tenancy.UsageOf(after)); err != nil {
+			if _, err := tenancy.CheckQuota(quota, tenancy.UsageOf(before), lastingUsage(after)); err != nil {
 				return fmt.Errorf("quota: project %s: %w", name, err)
 			}
 		}
@@ -142,6 +143,24 @@ func CheckChange(before, after *catalog.State) error {
 		}
 	}
 	return nil
+}
+
+// lastingUsage returns a project's usage without the surplus instances of earlier revisions, which may still
+// be stopping when their replacements start.
+func lastingUsage(st *catalog.State) tenancy.Usage {
+	rest := st.Clone()
+	for g := range st.Apps.InProject() {
+		for m := range st.InstancesOf(g.GetMeta().GetId()) {
+			of := m.GetInstanceOf()
+			needed := slices.ContainsFunc(apps.Slots(st, g), func(s apps.Slot) bool { return s.Number == of.GetNumber() })
+			if !record.ToRun(m) || !needed && of.GetRevision() != g.GetRevision() {
+				m = proto.CloneOf(m)
+				m.Run, m.Assignment = nil, nil
+				rest.Machines.Put(m.GetMeta().GetId(), m)
+			}
+		}
+	}
+	return tenancy.UsageOf(rest.In(st.Project()))
 }
 
 // checkGains compares the host access of the workloads that exist in both states. It skips new workloads,

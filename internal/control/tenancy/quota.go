@@ -117,16 +117,8 @@ func (u *Usage) addMachine(st *catalog.State, m *argonv1.Machine) {
 
 func (u *Usage) addApp(st *catalog.State, g *argonv1.App, total, concurrent uint64) {
 	template := g.GetSpec().GetTemplate()
-	// Instances of an earlier revision may be larger, and remain if the update stalls.
-	var cpus, memory uint64
-	for m := range st.InstancesOf(g.GetMeta().GetId()) {
-		surge := g.GetUpdating() && record.ToRun(m) && m.GetInstanceOf().GetNumber() == apps.SurgeNumber(g.GetSpec())
-		if surge || m.GetAssignment().GetServerId() != "" {
-			cpus, memory = cpus+uint64(max(1, m.GetSpec().GetCpus())), memory+m.GetSpec().GetMemoryBytes()
-		}
-	}
-	u.CPUs += max(cpus, concurrent*uint64(max(1, template.GetCpus())))
-	u.MemoryBytes += max(memory, concurrent*template.GetMemoryBytes())
+	u.CPUs += peak(st, g, concurrent, func(s *argonv1.MachineSpec) uint64 { return uint64(max(1, s.GetCpus())) })
+	u.MemoryBytes += peak(st, g, concurrent, (*argonv1.MachineSpec).GetMemoryBytes)
 	u.IPs += total * bridgedNICs(st, template)
 	u.addStorage(g.GetSubvolume().GetSizeBytes(), 1)
 	for _, s := range g.GetSubvolume().GetSnapshots() {
@@ -136,8 +128,8 @@ func (u *Usage) addApp(st *catalog.State, g *argonv1.App, total, concurrent uint
 	}
 	u.addStorage(template.GetContainer().GetWritableLayerBytes(), concurrent)
 	for _, want := range apps.DistinctVolumes(g.GetSpec().GetVolumes()) {
-		for n := range uint32(min(total, apps.MaxInstances)) {
-			v := catalog.NamedIn(&st.Volumes, st.Project(), apps.VolumeName(want, n+1))
+		for _, n := range instanceNumbers(st, g, total) {
+			v := catalog.NamedIn(&st.Volumes, st.Project(), apps.VolumeName(want, n))
 			if has := max(v.GetSizeBytes(), v.GetDesiredSizeBytes()); v == nil {
 				u.addStorage(cmp.Or(want.GetSizeBytes(), apps.NewVolumeBytes), 1)
 			} else if want.GetSizeBytes() > has {
@@ -145,6 +137,50 @@ func (u *Usage) addApp(st *catalog.State, g *argonv1.App, total, concurrent uint
 			}
 		}
 	}
+}
+
+// peak returns the largest amount of a resource that an app's instances can hold until its update is complete.
+// An update can stall at any point, so each instance counts with the larger of its old and its new size. A
+// surplus instance is about to stop, and counts only toward the current amount.
+func peak(st *catalog.State, g *argonv1.App, concurrent uint64, amount func(*argonv1.MachineSpec) uint64) uint64 {
+	each := amount(g.GetSpec().GetTemplate())
+	current, planned := uint64(0), concurrent*each
+	for m := range st.InstancesOf(g.GetMeta().GetId()) {
+		own := amount(m.GetSpec())
+		if m.GetAssignment().GetServerId() != "" {
+			current += own
+		}
+		switch {
+		case !record.ToRun(m):
+		case isSurge(g, m):
+			planned += own
+		case own > each:
+			planned += own - each
+		}
+	}
+	return max(current, planned)
+}
+
+// isSurge reports whether an instance is the additional one of a start-first update.
+func isSurge(g *argonv1.App, m *argonv1.Machine) bool {
+	s, of := g.GetSpec(), m.GetInstanceOf()
+	return g.GetUpdating() && apps.StartsFirst(s) &&
+		of.GetNumber() == apps.SurgeNumber(s) && of.GetRevision() == g.GetRevision()
+}
+
+// instanceNumbers returns the numbers that an app's instances have or will get. They have gaps if the app runs
+// on every server.
+func instanceNumbers(st *catalog.State, g *argonv1.App, total uint64) (numbers []uint32) {
+	count, taken := int(min(total, apps.MaxInstances)), map[uint32]bool{}
+	for _, slot := range apps.Slots(st, g) {
+		numbers, taken[slot.Number] = append(numbers, slot.Number), true
+	}
+	for n := uint32(1); len(numbers) < count; n++ {
+		if !taken[n] {
+			numbers = append(numbers, n)
+		}
+	}
+	return numbers[:count]
 }
 
 // WithInstance returns the usage with one more instance of an app that has no volumes.
