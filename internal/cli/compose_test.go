@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
@@ -144,7 +145,8 @@ func TestComposeHandsOverPortsAndVolumes(t *testing.T) {
 	a.expect(fmt.Sprintf(project, "web: {"+mounts+"}"), applyStdin, 0, "app v-web: create")
 	web := catalog.Named(&a.state().Apps, "v-web")
 	instance := &argonv1.Machine{
-		Meta: a.state().NewMeta("v-web-1"), InstanceOf: &argonv1.InstanceOf{AppId: web.GetMeta().GetId(), Number: 1},
+		Meta: a.state().NewMeta("v-web-1"), Kind: record.KindContainer,
+		InstanceOf: &argonv1.InstanceOf{AppId: web.GetMeta().GetId(), Number: 1},
 	}
 	a.must(apps.ApplySpec(a.state(), web, instance))
 	a.must(a.parts.Store.Machines.Create(t.Context(), instance))
