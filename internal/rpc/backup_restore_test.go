@@ -277,6 +277,7 @@ func (w backupSite) runPolicy() {
 }
 
 func (w backupSite) addFloatingIP() {
+	w.changeServer("A", func(s *argonv1.Server) { s.Bridges = []string{"br0"} })
 	w.root.ok("CreateNetwork", `{"name": "lan", "spec": {"bridged": {"bridge": "br0"}}}`)
 	w.root.ok("SetProject", `{"name": "shop", "spec": {"networkIds": ["lan"]}}`)
 	w.root.in("shop").ok("CreateFloatingIP", `{"name": "ip", "spec": {"networkId": "lan", "ips": ["192.0.2.50"],

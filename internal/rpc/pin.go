@@ -59,11 +59,8 @@ func namedObjects(request proto.Message, perm *argonv1.Permission) (objects []op
 // the kind, or is called "name" if it refers to the RPC's own resource.
 func kindNamedBy(field protoreflect.FieldDescriptor, perm *argonv1.Permission) string {
 	noun := string(field.Name())
-	if field.FullName() == "argon.v1.CheckpointMachineRequest.name" {
-		return catalog.KindMachine
-	}
 	if noun == "name" {
-		noun = perm.GetResource()
+		noun = namedResource(field.Parent().Name(), perm)
 	}
 	switch noun {
 	case "share", "snapshot_share":
@@ -82,6 +79,20 @@ func kindNamedBy(field protoreflect.FieldDescriptor, perm *argonv1.Permission) s
 		return catalog.KindBackupPolicy
 	}
 	return noun
+}
+
+// namedResource returns the resource that a request's "name" field refers to. A few RPCs need the permission for
+// another resource.
+func namedResource(request protoreflect.Name, perm *argonv1.Permission) string {
+	switch request {
+	case "CheckpointMachineRequest":
+		return catalog.KindMachine
+	case "RollBackRequest":
+		return ops.KindSnapshot
+	case "MountShareRequest", "UnmountShareRequest":
+		return catalog.KindApp
+	}
+	return perm.GetResource()
 }
 
 // qualifySnapshots combines the names of snapshots with the volumes and machines among the objects.
