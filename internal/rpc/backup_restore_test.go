@@ -276,10 +276,14 @@ func (w backupSite) runPolicy() {
 	w.run(w.root, "RunBackupPolicy", `{"name": "p"}`)
 }
 
-func (w backupSite) addFloatingIP() {
+func (w backupSite) addLAN() {
 	w.changeServer("A", func(s *argonv1.Server) { s.Bridges = []string{"br0"} })
 	w.root.ok("CreateNetwork", `{"name": "lan", "spec": {"bridged": {"bridge": "br0"}}}`)
 	w.root.ok("SetProject", `{"name": "shop", "spec": {"networkIds": ["lan"]}}`)
+}
+
+func (w backupSite) addFloatingIP() {
+	w.addLAN()
 	w.root.in("shop").ok("CreateFloatingIP", `{"name": "ip", "spec": {"networkId": "lan", "ips": ["192.0.2.50"],
 		"to": {"machineId": "db", "ports": [{"port": 443}]}}}`)
 }
@@ -364,4 +368,14 @@ func TestFinishedJobsAreLimited(t *testing.T) {
 	}
 	w.shop.fails("too many backup jobs", "CreateBackup", `{"name": "volume/data"}`)
 	w.root.in("shop").ok("CreateBackup", `{"name": "volume/data"}`)
+}
+
+func TestRestoreChecksNetworkBoot(t *testing.T) {
+	w := newBackupSite(t)
+	w.addLAN()
+	shop := w.root.in("shop")
+	w.addMachine(shop, `"networks": [{"networkId": "lan"}], "model": {"boot": "BOOT_FROM_NETWORK"}`)
+	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
+	shop.ok("RestoreBackup", `{"name": "machine/db", "newName": "copy", "options": {"network": "default"}}`)
+	w.runJobs("requires a boot URL")
 }

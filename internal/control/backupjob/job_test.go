@@ -44,7 +44,9 @@ func TestRetry(t *testing.T) {
 	}
 }
 
-func TestHookDoesNotRunInANamesake(t *testing.T) {
+// jobWith returns a job whose catalog has the given records.
+func jobWith(t *testing.T, records ...catalog.Record) *job {
+	t.Helper()
 	store, err := catalog.Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "C", Name: "test"})
 	if err != nil {
 		t.Fatal(err)
@@ -53,11 +55,35 @@ func TestHookDoesNotRunInANamesake(t *testing.T) {
 	var running sync.WaitGroup
 	running.Go(func() { _ = view.Run(t.Context()) })
 	t.Cleanup(running.Wait)
-	if err := store.Apps.Create(t.Context(), &argonv1.App{Meta: &argonv1.Meta{Name: "db"}}); err != nil {
-		t.Fatal(err)
+	for _, r := range records {
+		if err := store.Txn().Create(r).Commit(t.Context()); err != nil {
+			t.Fatal(err)
+		}
 	}
-	j, removed := &job{Parts: &ops.Parts{View: view}}, &argonv1.App{Meta: &argonv1.Meta{Id: "old", Name: "db"}}
-	err = j.runHook(t.Context(), removed, map[uint32]uint32{1: 1}, []string{"sync"})
+	return &job{Parts: &ops.Parts{Store: store, View: view}}
+}
+
+func TestRuleNeedsItsNetworkAndAFreeName(t *testing.T) {
+	rule := func(name, networkID string) *argonv1.FirewallRule {
+		spec := &argonv1.FirewallRuleSpec{NetworkId: networkID}
+		return &argonv1.FirewallRule{Meta: &argonv1.Meta{Name: name}, Spec: spec}
+	}
+	n := &argonv1.Network{Meta: &argonv1.Meta{Id: "n", Name: "n"}}
+	r := &restorer{
+		restoreJob: &restoreJob{job: jobWith(t, n, rule("r", "other"), rule("r-"+shortHash("n"), "other"))},
+		definition: &argonv1.BackupDefinition{Networks: []*argonv1.Network{n}},
+	}
+	for networkID, want := range map[string]argonv1.ErrorReason{"n": ops.ReasonExists, "missing": ops.ReasonNotFound} {
+		if err := r.restoreRule(t.Context(), nil, rule("r", networkID)); reasonOf(err) != want {
+			t.Errorf("network %s: got %v, want %v", networkID, err, want)
+		}
+	}
+}
+
+func TestHookDoesNotRunInANamesake(t *testing.T) {
+	j := jobWith(t, &argonv1.App{Meta: &argonv1.Meta{Name: "db"}})
+	removed := &argonv1.App{Meta: &argonv1.Meta{Id: "old", Name: "db"}}
+	err := j.runHook(t.Context(), removed, map[uint32]uint32{1: 1}, []string{"sync"})
 	if reasonOf(err) != ops.ReasonConflict {
 		t.Errorf("got %v, want a conflict", err)
 	}
