@@ -55,7 +55,8 @@ func TestAppWithoutInstancesKeepsItsResources(t *testing.T) {
 	}))
 	const rule = "{kind: firewall, name: guard, spec: {networkId: back, action: deny, to: [{machineId: mac-1}]}}"
 	a.expect(rule, applyStdin, 0, "")
-	a.expect("", "app update mac --remove-network back --network default --instances 0 --no-wait", 1, "rule guard")
+	a.expect("", "app update mac --remove-network back --network default --instances 0 --no-wait", 0, "")
+	a.expect("", "firewall ls", 0, "mac-1")
 }
 
 func TestApplyAcceptsAuto(t *testing.T) {

@@ -29,22 +29,35 @@ func pendingID(m *argonv1.Machine) string {
 	return record.PendingInstance(m.GetInstanceOf().GetAppId(), m.GetMeta().GetName())
 }
 
-// replacePeer returns copies of the rules in m's networks that name oldID, with newID in its place.
-func replacePeer(st *catalog.State, m *argonv1.Machine, oldID, newID string) (updated []proto.Message) {
-	isOld := func(p *argonv1.FirewallPeer) bool { return p.GetMachineId() == oldID }
+// candidateRules returns the rules that can name an instance: the rules in its networks, and all rules of its
+// project, because the instance may return to a network that it has left.
+func candidateRules(st *catalog.State, m *argonv1.Machine) []*argonv1.FirewallRule {
+	st = st.InProjectOf(m)
+	rules := slices.Collect(st.Firewall.InProject())
 	for _, id := range record.NetworksOf(m.GetSpec()) {
 		for r := range st.RulesFor(id) {
-			if !slices.ContainsFunc(record.Peers(r.GetSpec()), isOld) {
-				continue
+			if !st.Owns(r) {
+				rules = append(rules, r)
 			}
-			r = proto.CloneOf(r)
-			for _, p := range record.Peers(r.GetSpec()) {
-				if isOld(p) {
-					p.Kind = record.MachinePeer(newID).GetKind()
-				}
-			}
-			updated = append(updated, r)
 		}
+	}
+	return rules
+}
+
+// replacePeer returns copies of the rules that name instance m as oldID, with newID in its place.
+func replacePeer(st *catalog.State, m *argonv1.Machine, oldID, newID string) (updated []proto.Message) {
+	isOld := func(p *argonv1.FirewallPeer) bool { return p.GetMachineId() == oldID }
+	for _, r := range candidateRules(st, m) {
+		if !slices.ContainsFunc(record.Peers(r.GetSpec()), isOld) {
+			continue
+		}
+		r = proto.CloneOf(r)
+		for _, p := range record.Peers(r.GetSpec()) {
+			if isOld(p) {
+				p.Kind = record.MachinePeer(newID).GetKind()
+			}
+		}
+		updated = append(updated, r)
 	}
 	return updated
 }

@@ -10,12 +10,18 @@ import (
 )
 
 func TestRuleAppliesToARecreatedInstance(t *testing.T) {
+	for _, network := range []string{"default", "left"} {
+		t.Run(network, func(t *testing.T) { testRecreatedInstance(t, network) })
+	}
+}
+
+func testRecreatedInstance(t *testing.T, ruleNetwork string) {
 	g := webApp()
 	g.Spec.Template.Networks = []*argonv1.NetworkInterface{{NetworkId: "default"}}
 	r := newAppCluster(t, g, "a")
 	r.advance(time.Minute)
 	oldID := catalog.Named(&r.Machines, "web-3").GetMeta().GetId()
-	spec := &argonv1.FirewallRuleSpec{NetworkId: "default", To: []*argonv1.FirewallPeer{record.MachinePeer(oldID)}}
+	spec := &argonv1.FirewallRuleSpec{NetworkId: ruleNetwork, To: []*argonv1.FirewallPeer{record.MachinePeer(oldID)}}
 	r.Firewall.Put("deny", &argonv1.FirewallRule{Meta: meta("deny"), Spec: spec})
 	for _, count := range []uint32{2, 3} {
 		r.set(func(g *argonv1.App) { g.Spec.Instances = count })
