@@ -227,7 +227,7 @@ func TestInstanceDoesNotTakeReservedVolume(t *testing.T) {
 	}
 }
 
-func TestRollbackOpensNoLoopbackPort(t *testing.T) {
+func TestRollbackRestoresPort(t *testing.T) {
 	for _, restricted := range []bool{false, true} {
 		g := webApp()
 		g.Spec, g.Restricted = specWith(t, "template {ports {cluster_port: 8080 guest_port: 80}}"), restricted
@@ -235,7 +235,8 @@ func TestRollbackOpensNoLoopbackPort(t *testing.T) {
 		r.bad = "bad"
 		r.update(specWith(t, "instances: 1"), r.bad)
 		r.settle()
-		if g = r.Apps.Get("g"); g.GetFailedUpdate().GetRolledBack() != restricted {
+		if g = r.Apps.Get("g"); !g.GetFailedUpdate().GetRolledBack() || len(g.GetRequiredGrants()) > 0 ||
+			g.GetRestricted() != restricted {
 			t.Errorf("restricted = %v: got %v", restricted, g)
 		}
 	}

@@ -29,14 +29,19 @@ func PlanAutomaticRollback(st *catalog.State, g *argonv1.App) (records []proto.M
 			return nil, fmt.Errorf("volume %s no longer exists", v.GetName())
 		}
 	}
-	g.RequiredGrants = tenancy.RequiredGrants(st, st.Apps.Get(g.GetMeta().GetId()), g, false)
-	txn := new(catalog.Txn).Put(g)
+	// An admin's ports also open on localhost. Nobody grants or withdraws that access, so it must not prevent
+	// the rollback of a changed port. The app is therefore admitted as if a project member had created it.
+	asMember := proto.CloneOf(g)
+	asMember.Restricted = true
+	g.RequiredGrants = tenancy.RequiredGrants(st, st.Apps.Get(g.GetMeta().GetId()), asMember, false)
+	txn := new(catalog.Txn).Put(asMember)
 	guardReferences(st, g, txn)
-	if err := ops.AdmitAutomatic(st, txn, g); err != nil {
+	if err := ops.AdmitAutomatic(st, txn, asMember); err != nil {
 		return nil, err
 	}
 	_, writes := txn.Preview(st)
-	for _, w := range writes {
+	records = []proto.Message{g}
+	for _, w := range writes[1:] {
 		records = append(records, w.New)
 	}
 	return records, nil
