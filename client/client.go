@@ -137,7 +137,6 @@ func Dial(o Options) (*Client, error) {
 
 func newClient(transport *http.Transport, url string, o Options) *Client {
 	// Responses are not compressed, because gzip would limit an export to a fraction of a LAN's speed.
-	transport.DisableCompression = true
 	with := connect.WithClientOptions(
 		connect.WithAcceptCompression("gzip", nil, nil), connect.WithInterceptors(o.Interceptors...))
 	header := http.Header{}

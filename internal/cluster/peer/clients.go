@@ -96,7 +96,6 @@ func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 	}
 	c := &peerClient{url: at, alternate: alternate, http: &http.Client{Transport: client.WithCancellation(&http.Transport{
 		DialContext:         dial,
-		DisableCompression:  true,
 		TLSClientConfig:     p.config(serverID),
 		TLSHandshakeTimeout: HandshakeTimeout,
 		IdleConnTimeout:     IdleTimeout,

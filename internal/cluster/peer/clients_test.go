@@ -17,7 +17,7 @@ import (
 
 func TestPeersLimitResponses(t *testing.T) {
 	p := peersOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if encoding := r.Header.Get("Accept-Encoding"); encoding != "" {
+		if encoding := r.Header.Get("Accept-Encoding"); encoding != "identity" {
 			t.Errorf("%s asks for a response in %s, which slows down copies", r.URL.Path, encoding)
 		}
 		connect.NewUnaryHandlerSimple(r.URL.Path, func(context.Context, *argonv1.FetchImageRequest) (*argonv1.FetchImageResponse, error) {

@@ -39,7 +39,7 @@ func (s Step) mountsVolumeOf(st *catalog.State, g *argonv1.App) bool {
 
 // blocksSteps reports whether a resource without a document is an app whose port or volume a step needs.
 func blocksSteps(st *catalog.State, r ops.Resource, steps []Step) bool {
-	g := catalog.Named(&st.Apps, r.Name)
+	g := catalog.NamedIn(&st.Apps, st.Project(), r.Name)
 	if r.Kind != catalog.KindApp || g == nil {
 		return false
 	}
@@ -56,7 +56,7 @@ func removeBlockers(st *catalog.State, steps []Step, removals []*argonv1.PruneSt
 		if !r.GetBeforeSteps() {
 			continue
 		}
-		id := catalog.Named(&st.Apps, r.GetResource().GetName()).GetMeta().GetId()
+		id := catalog.NamedIn(&st.Apps, st.Project(), r.GetResource().GetName()).GetMeta().GetId()
 		next.Apps.Delete(id)
 		for m := range st.InstancesOf(id) {
 			next.Machines.Delete(m.GetMeta().GetId())
@@ -68,7 +68,7 @@ func removeBlockers(st *catalog.State, steps []Step, removals []*argonv1.PruneSt
 // interimApp returns a step's app with the part of its update that other steps depend on, or nil if there is
 // no such part. The app releases the ports that move to other apps, and awaits the new jobs that need its volumes.
 func interimApp(st *catalog.State, s Step, steps []Step) *argonv1.App {
-	old := catalog.Named(&st.Apps, s.Name)
+	old := catalog.NamedIn(&st.Apps, st.Project(), s.Name)
 	if old == nil || s.appSpec() == nil {
 		return nil
 	}
