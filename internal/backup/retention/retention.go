@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -74,8 +75,8 @@ func Latest(backups []*argonv1.Backup, match func(*argonv1.Backup) bool) (latest
 }
 
 // Expired returns the backups that no rule keeps, in their original order. The rules apply to each
-// object and policy separately, and always keep the latest backup. Damaged backups, given by ID, never
-// displace intact ones. Without rules, nothing expires.
+// object and policy separately, and always keep the latest backup of the object and of each volume that it has
+// had. Damaged backups, given by ID, never displace intact ones. Without rules, nothing expires.
 func Expired(backups []*argonv1.Backup, keep *argonv1.BackupRetention, zone *time.Location, damaged []string) []*argonv1.Backup {
 	if proto.Size(keep) == 0 {
 		return nil
@@ -88,12 +89,27 @@ func Expired(backups []*argonv1.Backup, keep *argonv1.BackupRetention, zone *tim
 	for _, all := range series {
 		slices.SortFunc(all, newestFirst)
 		intact := slices.DeleteFunc(slices.Clone(all), func(b *argonv1.Backup) bool { return slices.Contains(damaged, b.GetId()) })
+		keepLastOfVolumes(all, kept)
+		keepLastOfVolumes(intact, kept)
 		for _, r := range rules(keep, zone) {
 			r.apply(all, kept)
 			r.apply(intact, kept)
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(backups), func(b *argonv1.Backup) bool { return kept[b] })
+}
+
+// keepLastOfVolumes keeps the latest backup of each volume, which the workload may no longer have.
+func keepLastOfVolumes(newestFirst []*argonv1.Backup, kept map[*argonv1.Backup]bool) {
+	seen := map[string]bool{}
+	for _, b := range newestFirst {
+		for _, item := range b.GetItems() {
+			volumeID, _, _ := strings.Cut(item.GetSource(), "/")
+			if item.GetType() == record.ItemVolume && !seen[volumeID] {
+				seen[volumeID], kept[b] = true, true
+			}
+		}
+	}
 }
 
 // rule keeps the latest backup of each of count periods.
