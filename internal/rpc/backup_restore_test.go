@@ -379,3 +379,111 @@ func TestRestoreChecksNetworkBoot(t *testing.T) {
 	shop.ok("RestoreBackup", `{"name": "machine/db", "newName": "copy", "options": {"network": "default"}}`)
 	w.runJobs("requires a boot URL")
 }
+
+func (w backupSite) volumeNamed(name string) *argonv1.Volume {
+	return catalog.Named(&w.current("shop").Volumes, name)
+}
+
+func (w backupSite) machineNamed(name string) *argonv1.Machine {
+	return catalog.Named(&w.current("shop").Machines, name)
+}
+
+func TestRestoreInPlaceFollowsRenames(t *testing.T) {
+	w := newBackupSite(t)
+	shop := w.root.in("shop")
+	w.addMachine(shop, inDefaultNetwork)
+	w.addVolume("media")
+	shop.ok("SetVolume", `{"name": "media", "labels": {"backup": "exclude"}}`)
+	shop.ok("SetMachine", `{"name": "db", "attach": ["media"]}`)
+	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
+	shop.ok("SetMachine", `{"name": "db", "newName": "pg", "labels": {"env": "prod"}}`)
+	shop.ok("SetVolume", `{"name": "db", "newName": "root", "replicas": 1, "labels": {"env": "prod"}}`)
+	w.addVolume("db")
+	w.addVolume("pg")
+	for range 2 { // The second restore replaces a restored disk.
+		before := w.current("shop")
+		w.run(shop, "RestoreBackup", `{"name": "machine/pg", "options": {"replace": true}}`)
+		for _, name := range []string{"db", "pg", "media", "root"} {
+			if kept := before.Volumes.Has(w.volumeNamed(name).GetMeta().GetId()); kept != (name != "root") {
+				t.Errorf("volume %s: got kept = %v", name, kept)
+			}
+		}
+		m, root := w.machineNamed("pg"), w.volumeNamed("root")
+		disks := []string{root.GetMeta().GetId(), w.volumeNamed("media").GetMeta().GetId()}
+		if !slices.Equal(m.GetSpec().GetVolumeIds(), disks) || m.GetMeta().GetLabels()["env"] != "prod" {
+			t.Errorf("got machine %v, want the disks %v and the current labels", m, disks)
+		}
+		if root.GetDesiredReplicas() != 1 || root.GetMeta().GetLabels()["env"] != "prod" {
+			t.Errorf("got volume %v, want the current replica count and labels", root)
+		}
+	}
+}
+
+func TestRestoreInPlaceSparesOtherVolumes(t *testing.T) {
+	for name, change := range map[string]func(backupSite){
+		"namesake": func(w backupSite) {
+			w.drop("db")
+			w.addVolume("db")
+		},
+		"app without instances": func(w backupSite) {
+			w.must(w.store.Machines.Delete(w.t.Context(), w.machineNamed("db")))
+			spec := &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "db"}}}
+			w.must(w.store.Apps.Create(w.t.Context(), &argonv1.App{Meta: w.current("shop").NewMeta("web"), Spec: spec}))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newBackupSite(t)
+			shop := w.root.in("shop")
+			w.addMachine(shop, inDefaultNetwork)
+			w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
+			change(w)
+			id := w.volumeNamed("db").GetMeta().GetId()
+			w.run(shop, "RestoreBackup", `{"name": "machine/db", "options": {"replace": true}}`)
+			if w.volumeNamed("db").GetMeta().GetId() != id {
+				t.Error("the volume was replaced")
+			}
+		})
+	}
+}
+
+func TestLastBackupOfARemovedDiskStays(t *testing.T) {
+	w := newBackupSite(t)
+	shop := w.root.in("shop")
+	w.root.ok("CreateBackupPolicy", `{"name": "p", "spec": {"schedule": "@yearly", "keep": {"last": 1}}}`)
+	w.addMachine(shop, inDefaultNetwork)
+	var ids []string
+	for range 2 {
+		w.addVolume("data")
+		shop.ok("SetMachine", `{"name": "db", "attach": ["data"]}`)
+		for range 2 {
+			w.run(w.root, "RunBackupPolicy", `{"name": "p"}`)
+			ids = append(ids, shop.ok("GetBackup", `{"name": "machine/db"}`).get("id"))
+		}
+		shop.ok("SetMachine", `{"name": "db", "detach": ["data"]}`)
+		w.drop("data")
+	}
+	shop.fails("not_found", "GetBackup", `{"name": %q}`, ids[0])
+	shop.ok("GetBackup", `{"name": %q}`, ids[1])
+}
+
+func TestRestoreCoversRulesOfOtherMachines(t *testing.T) {
+	w := newBackupSite(t)
+	shop := w.root.in("shop")
+	w.addMachine(shop, inDefaultNetwork)
+	shop.ok("CopyMachine", `{"name": "db", "copy": "guest", "stopped": true}`)
+	w.addRule(shop, "by-name", "default", "DENY", `, "egress": true, "to": [{"machineId": "db"}]`)
+	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
+	w.drop("db")
+	shop.ok("RemoveFirewallRule", `{"name": "by-name"}`)
+	w.run(shop, "RestoreBackup", `{"name": "machine/db"}`)
+	w.expectRules("shop", "guest", "deny")
+	w.expectRules("shop", "db", "deny")
+
+	address := w.machineNamed("db").GetSpec().GetNetworks()[0].GetAddresses()[0]
+	w.addRule(shop, "by-address", "default", "DENY", fmt.Sprintf(`, "egress": true, "to": [{"subnet": %q}]`, address))
+	name := shop.ok("RestoreBackup", `{"name": "machine/db", "newName": "copy"}`).get("name")
+	w.runJobs("")
+	if job := shop.ok("GetBackupJob", `{"name": %q}`, name); !job.has("by-address may not match") {
+		t.Errorf("got %s, want a warning about the rule", job)
+	}
+}

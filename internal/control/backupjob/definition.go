@@ -21,6 +21,9 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
+const pausedUpdateWarning = "the backup was made during a paused update: it has only the failed revision, " +
+	"and an app that is created from it cannot be rolled back"
+
 // define collects the records that a restore needs in order to recreate the subject (invariant B1).
 func (j *job) define(ctx context.Context, c *capture) (d *argonv1.BackupDefinition, err error) {
 	if c.Meta == nil {
@@ -63,8 +66,11 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *argonv1.Backup
 	return d, nil
 }
 
-// warnOfOmissions reports the volumes that the workload uses, but whose data the backup lacks.
+// warnOfOmissions reports the revisions and volumes that the workload uses, but that the backup lacks.
 func (j *job) warnOfOmissions(c *capture) {
+	if c.App.GetUpdatePaused() {
+		j.warnf(pausedUpdateWarning)
+	}
 	for _, v := range c.Volumes {
 		if !slices.Contains(c.Data(), v) {
 			j.warnf("volume %s is excluded, and would be restored empty", v.GetMeta().GetName())

@@ -3,6 +3,7 @@ package backupjob
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math"
 	"net/netip"
 	"slices"
@@ -143,6 +144,7 @@ func (p *plan) firewall(st *catalog.State, restored []*argonv1.Machine, successo
 			return err
 		}
 		p.noteStaleRules(st, id, successors)
+		p.noteAddressRules(st, id, restored)
 	}
 	for _, from := range p.definition.GetNetworks() {
 		key := ops.Resource{Kind: catalog.KindNetwork, Name: from.GetMeta().GetId()}
@@ -155,7 +157,7 @@ func (p *plan) firewall(st *catalog.State, restored []*argonv1.Machine, successo
 			p.notef("network %s is not isolated, unlike the network in the backup", n.GetMeta().GetName())
 		}
 		for _, saved := range p.savedRules(from) {
-			if err := p.ensureDenied(st, saved, n, deniedTargets(saved, restored, successors)); err != nil {
+			if err := p.ensureDenied(st, saved, n, restored, successors); err != nil {
 				return ops.PrefixError("restore firewall rule "+saved.GetMeta().GetName(), err)
 			}
 		}
@@ -178,25 +180,121 @@ func (p *plan) noteStaleRules(st *catalog.State, networkID string, successors ne
 	}
 }
 
-// deniedTargets returns the restored machines to whose originals a saved deny rule applied.
-func deniedTargets(
-	saved *argonv1.FirewallRule, restored []*argonv1.Machine, successors networkops.Successors,
+// noteAddressRules reports the deny rules for a part of a network that the restored workload may have left.
+// A backup has the addresses of only the first instance.
+func (p *plan) noteAddressRules(st *catalog.State, networkID string, restored []*argonv1.Machine) {
+	if p.old.App != nil { // The instances keep their addresses.
+		return
+	}
+	escapes := func(denied netip.Prefix) bool {
+		partial := slices.ContainsFunc(record.Subnets(st.Networks.Get(networkID)), func(subnet netip.Prefix) bool {
+			return subnet.Overlaps(denied) && subnet.Bits() < denied.Bits()
+		})
+		matched := hasAddressIn(p.definition.GetMachine(), denied) || hasAddressIn(p.old.Machine, denied)
+		return partial && (matched || len(restored) > 1) && !hasAddressIn(restored[0], denied)
+	}
+	for rule := range st.RulesFor(networkID) {
+		subnets := record.PeerSubnets(record.Peers(rule.GetSpec()))
+		if st.Owns(rule) && record.Denies(rule.GetSpec()) && slices.ContainsFunc(subnets, escapes) {
+			p.notef("firewall rule %s may not match the workload's new addresses: check the rule",
+				rule.GetMeta().GetName())
+		}
+	}
+}
+
+func hasAddressIn(m *argonv1.Machine, subnet netip.Prefix) bool {
+	for _, nic := range m.GetSpec().GetNetworks() {
+		for _, text := range nic.GetAddresses() {
+			if address, err := netip.ParseAddr(text); err == nil && subnet.Contains(address) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// matchedBy returns the restored machines whose originals matched one side of a saved rule.
+func matchedBy(
+	side []*argonv1.FirewallPeer, restored []*argonv1.Machine, successors networkops.Successors,
 ) []*argonv1.Machine {
-	targets, _ := record.Sides(saved.GetSpec())
 	return slices.DeleteFunc(slices.Clone(restored), func(m *argonv1.Machine) bool {
-		named := slices.ContainsFunc(targets, func(peer *argonv1.FirewallPeer) bool {
+		named := slices.ContainsFunc(side, func(peer *argonv1.FirewallPeer) bool {
 			return successors[peer.GetMachineId()] == m.GetMeta().GetId()
 		})
-		return !record.Denies(saved.GetSpec()) || !named && !record.MatchesPeers(targets, m)
+		return !named && !record.MatchesPeers(side, m)
 	})
 }
 
 // ensureDenied recreates a saved deny rule in network n, for only the machines that lack an equivalent.
 func (p *plan) ensureDenied(
-	st *catalog.State, saved *argonv1.FirewallRule, n *argonv1.Network, machines []*argonv1.Machine,
+	st *catalog.State, saved *argonv1.FirewallRule, n *argonv1.Network,
+	restored []*argonv1.Machine, successors networkops.Successors,
+) error {
+	if !record.Denies(saved.GetSpec()) {
+		return nil
+	}
+	spec := p.translateRule(st, saved, n)
+	for _, peer := range record.Peers(spec) {
+		if id := successors[peer.GetMachineId()]; id != "" && networkops.IsAbsent(st, peer, spec.GetNetworkId()) {
+			peer.Kind = record.MachinePeer(id).GetKind()
+		}
+	}
+	targets, others := record.Sides(saved.GetSpec())
+	if len(others) > 0 {
+		if err := p.denyAsPeers(st, saved, proto.CloneOf(spec), matchedBy(others, restored, successors)); err != nil {
+			return err
+		}
+	}
+	return p.denyAsTargets(st, saved, spec, matchedBy(targets, restored, successors))
+}
+
+// denyAsPeers recreates a rule that denied other machines the traffic to or from the given machines.
+func (p *plan) denyAsPeers(
+	st *catalog.State, saved *argonv1.FirewallRule, spec *argonv1.FirewallRuleSpec, machines []*argonv1.Machine,
 ) error {
 	st, _ = p.txn.Preview(st)
-	name, spec, limit := saved.GetMeta().GetName(), p.translateRule(st, saved, n), uint32(math.MaxUint32)
+	name, limit := saved.GetMeta().GetName(), uint32(math.MaxUint32)
+	targets, _ := record.Sides(spec)
+	present := func(peer *argonv1.FirewallPeer) bool { return !networkops.IsAbsent(st, peer, spec.GetNetworkId()) }
+	if len(targets) > 0 && !slices.ContainsFunc(targets, present) {
+		return nil
+	}
+	for rule := range st.RulesFor(spec.GetNetworkId()) {
+		s := rule.GetSpec()
+		switch _, others := record.Sides(s); {
+		case s.GetEgress() != spec.GetEgress():
+		case !record.Denies(s):
+			limit = min(limit, s.GetPriority())
+		case isVersionOf(rule, saved):
+			machines = slices.DeleteFunc(machines, func(m *argonv1.Machine) bool {
+				return record.MatchesPeers(others, m)
+			})
+		}
+	}
+	if len(machines) == 0 {
+		return nil
+	}
+	var exposed []*argonv1.FirewallPeer
+	for _, m := range machines {
+		exposed = append(exposed, record.MachinePeer(m.GetMeta().GetId()))
+	}
+	setSides(spec, targets, exposed)
+	return p.recreateRule(st, name, spec, limit)
+}
+
+// isVersionOf reports whether a rule is the saved rule, or has a name that restoreRule gives to that rule.
+func isVersionOf(rule, saved *argonv1.FirewallRule) bool {
+	name := saved.GetMeta().GetName()
+	names := []string{name, withSuffix(name, shortHash(rule.GetSpec().GetNetworkId()))}
+	return rule.GetMeta().GetId() == saved.GetMeta().GetId() || slices.Contains(names, rule.GetMeta().GetName())
+}
+
+// denyAsTargets recreates a rule that applied to the given machines.
+func (p *plan) denyAsTargets(
+	st *catalog.State, saved *argonv1.FirewallRule, spec *argonv1.FirewallRuleSpec, machines []*argonv1.Machine,
+) error {
+	st, _ = p.txn.Preview(st)
+	limit := uint32(math.MaxUint32)
 	var exposed []*argonv1.FirewallPeer
 	for _, m := range machines {
 		if denied, firstAllow := p.evaluate(st, saved, spec, m); !denied {
@@ -206,18 +304,24 @@ func (p *plan) ensureDenied(
 	if len(exposed) == 0 {
 		return nil
 	}
+	_, others := record.Sides(spec)
+	setSides(spec, exposed, others)
+	return p.recreateRule(st, saved.GetMeta().GetName(), spec, limit)
+}
+
+// recreateRule creates a deny rule with a priority below limit.
+func (p *plan) recreateRule(st *catalog.State, name string, spec *argonv1.FirewallRuleSpec, limit uint32) error {
+	n := st.Networks.Get(spec.GetNetworkId())
 	if !st.Owns(n) {
 		p.notef("firewall rule %s does not apply in the shared network %s", name, n.GetMeta().GetName())
 		return nil
 	}
-	_, others := record.Sides(spec)
-	setSides(spec, exposed, others)
 	if spec.Priority = freePriority(st, spec, limit); spec.GetPriority() == 0 {
 		return ops.Errorf(ops.ReasonInUse, "network %s has no free priority below %d: renumber its rules",
 			n.GetMeta().GetName(), limit)
 	}
 	if catalog.Named(&st.Firewall, name) != nil {
-		name = withSuffix(name, shortHash(p.id, p.workloadID))
+		name = withSuffix(name, shortHash(p.id, p.workloadID, fmt.Sprint(spec.GetPriority())))
 	}
 	p.notef("firewall rule %s is recreated for this workload only, without the allow rules that preceded it", name)
 	return networkops.PlanRestoredRule(st, p.txn, name, spec)

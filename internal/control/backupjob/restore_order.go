@@ -3,8 +3,12 @@ package backupjob
 import (
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
@@ -56,4 +60,45 @@ func (r *restorer) requires(other *restorer) bool {
 		}
 	}
 	return false
+}
+
+func dependsOn(g *argonv1.App, name string) bool {
+	return slices.ContainsFunc(g.GetSpec().GetDependsOn(), func(d *argonv1.AppDependency) bool {
+		return d.GetApp() == name
+	})
+}
+
+// isAwaited reports whether a waiting app, or another app of the recovery, depends on a restored job.
+func (p *plan) isAwaited(st *catalog.State, job *argonv1.App) bool {
+	for g := range st.Dependents(job) {
+		if g.GetWaitingFor() != "" {
+			return true
+		}
+	}
+	return slices.ContainsFunc(p.entries, func(other *restorer) bool {
+		return other.to.GetProject() == p.to.GetProject() && dependsOn(other.definition.GetApp(), p.to.GetName())
+	})
+}
+
+// startAwaitedJobs starts the jobs that have never run, and without which a restored app cannot start. Such a
+// job is stopped if it was restored before the app.
+func (p *plan) startAwaitedJobs(st *catalog.State, g *argonv1.App) {
+	if g.GetDesired() != desiredRunning || p.definition.GetApp().GetWaitingFor() != "" {
+		return
+	}
+	exists := func(volume string) bool { return catalog.Named(&st.Volumes, volume) != nil }
+	for job, dependency := range apps.AwaitedJobs(st, g) {
+		if dependency.GetOptional() || job.GetDesired() != desiredStopped || job.GetRun() > 0 {
+			continue
+		}
+		missing := slices.DeleteFunc(backups.MountedNames(st, job), exists)
+		if len(missing) > 0 || job.GetSpec().GetJob().GetSchedule() != "" || tenancy.Reserved(st, job) != "" {
+			p.notef("the app waits for job %s, which is stopped", dependency.GetApp())
+			continue
+		}
+		p.notef("job %s is started, because the app waits for its completion", dependency.GetApp())
+		job = proto.CloneOf(job)
+		job.Desired = desiredRunning
+		p.txn.Put(job)
+	}
 }

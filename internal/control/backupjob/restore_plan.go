@@ -3,6 +3,7 @@ package backupjob
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -69,10 +70,8 @@ func (p *plan) build(st *catalog.State) (err error) {
 	}
 	p.workloadID, p.checkpointID = cmp.Or(p.old.Meta.GetId(), catalog.NewID()), catalog.NewID()
 	p.volumeIDs, p.users = map[string]string{}, map[string]*argonv1.Machine{}
-	for _, saved := range p.definition.GetVolumes() {
-		if err := p.volume(st, saved); err != nil {
-			return err
-		}
+	if err := p.volumes(st); err != nil {
+		return err
 	}
 	for id, m := range p.users {
 		if id != p.workloadID {
@@ -88,10 +87,18 @@ func (p *plan) build(st *catalog.State) (err error) {
 	return p.app(st)
 }
 
-// copyLabels gives a restored record its labels. A copy inherits them, so that pruning by the original's
+// copyLabels gives a restored record its labels. The labels of a replaced record take precedence, because
+// policies and firewall rules select them. A copy inherits its labels, so that pruning by the original's
 // labels does not remove it.
-func (p *plan) copyLabels(to, saved *argonv1.Meta) error {
+func (p *plan) copyLabels(to, saved, replaced *argonv1.Meta) error {
 	to.Labels, to.DeletionProtection = nil, saved.GetDeletionProtection() && !p.isCopy()
+	if replaced != nil {
+		if !maps.Equal(saved.GetLabels(), replaced.GetLabels()) {
+			p.notef("%s keeps its current labels, which differ from the backup", replaced.GetName())
+		}
+		to.Labels, to.InheritedLabels = maps.Clone(replaced.GetLabels()), slices.Clone(replaced.GetInheritedLabels())
+		return nil
+	}
 	err := ops.SetLabels(p.to.GetKind(), to, saved.GetLabels(), nil)
 	if to.InheritedLabels = saved.GetInheritedLabels(); p.isCopy() {
 		ops.InheritLabels(to, saved)
@@ -99,10 +106,51 @@ func (p *plan) copyLabels(to, saved *argonv1.Meta) error {
 	return err
 }
 
-// volume hands a staged volume over under its final name.
-func (p *plan) volume(st *catalog.State, saved *argonv1.Volume) error {
-	name := p.volumeName(saved.GetMeta().GetName())
-	old := catalog.Named(&st.Volumes, name)
+// volumes hands all staged volumes over, and reports the current volumes that have no successor.
+func (p *plan) volumes(st *catalog.State) error {
+	counterparts := p.counterparts(st, p.old)
+	for _, saved := range p.definition.GetVolumes() {
+		if err := p.volume(st, saved, counterparts[saved]); err != nil {
+			return err
+		}
+	}
+	replaced := slices.Collect(maps.Values(counterparts))
+	for _, v := range p.old.Volumes {
+		if !slices.Contains(replaced, v) {
+			p.notef("volume %s is not in the backup: it is kept, but may no longer be attached", v.GetMeta().GetName())
+		}
+	}
+	return nil
+}
+
+// finalName returns the name of a restored volume. old is the volume that it replaces, or nil.
+func (p *plan) finalName(st *catalog.State, saved, old *argonv1.Volume) (string, error) {
+	switch name := p.volumeName(saved.GetMeta().GetName()); {
+	case saved.GetCheckpointId() != "":
+		return "memory-" + strings.ToLower(p.checkpointID), nil
+	case old != nil:
+		return old.GetMeta().GetName(), nil
+	case catalog.Named(&st.Volumes, name) == nil:
+		return name, ops.CheckName(catalog.KindVolume, name)
+	case !p.options.GetReplace():
+		return "", ops.Errorf(ops.ReasonExists,
+			"volume %s already exists: rename it, or restore in place with --replace", name)
+	case p.to.GetKind() == catalog.KindMachine:
+		p.notef("volume %s is restored as %s, because its name is in use", name, p.stagedName(saved))
+		return p.stagedName(saved), nil
+	default:
+		return "", ops.Errorf(ops.ReasonInUse,
+			"volume %s does not belong to this %s: rename the volume, or restore under another name with --as",
+			name, p.to.GetKind())
+	}
+}
+
+// volume hands a staged volume over under its final name. old is the volume that it replaces, or nil.
+func (p *plan) volume(st *catalog.State, saved, old *argonv1.Volume) error {
+	name, err := p.finalName(st, saved, old)
+	if err != nil {
+		return err
+	}
 	if p.blobOf(saved) == nil && slices.Contains(p.old.Volumes, old) {
 		p.notef("volume %s is unchanged, because it was excluded from the backup", name)
 		p.volumeIDs[saved.GetMeta().GetId()] = old.GetMeta().GetId()
@@ -117,7 +165,7 @@ func (p *plan) volume(st *catalog.State, saved *argonv1.Volume) error {
 	v.BackupJobId, v.Medium, v.FloppyBytes = "", saved.GetMedium(), saved.GetFloppyBytes()
 	switch {
 	case saved.GetCheckpointId() != "":
-		old, name, v.CheckpointId = nil, "memory-"+strings.ToLower(p.checkpointID), p.checkpointID
+		v.CheckpointId = p.checkpointID
 	case p.to.GetKind() == catalog.KindMachine:
 		if v.OriginalId = record.OriginalID(saved); saved.GetOwnerMachineId() != "" || p.isCopy() {
 			v.OwnerMachineId = p.workloadID
@@ -126,10 +174,14 @@ func (p *plan) volume(st *catalog.State, saved *argonv1.Volume) error {
 	case record.Trusted(saved): // The manifest is authentic, so only a server's kernel has written this file system.
 		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED
 	}
-	if err := cmp.Or(ops.CheckName(catalog.KindVolume, name), p.copyLabels(v.GetMeta(), saved.GetMeta())); err != nil {
+	if p.definition.GetApp() != nil {
+		v.OriginalId = record.OriginalID(saved)
+	}
+	if err := p.copyLabels(v.GetMeta(), saved.GetMeta(), old.GetMeta()); err != nil {
 		return err
 	}
-	if p.backup.GetAdminOnly() && (p.definition.GetApp() == nil || p.definition.GetApp().GetSpec().GetTemplate().GetContainer().GetBus()) {
+	mayBeBus := p.definition.GetApp() == nil || p.definition.GetApp().GetSpec().GetTemplate().GetContainer().GetBus()
+	if p.backup.GetAdminOnly() && (mayBeBus || tenancy.HoldsMessages(st, saved)) {
 		tenancy.MarkMessages(v)
 	}
 	if old != nil {
@@ -149,12 +201,7 @@ func (p *plan) volume(st *catalog.State, saved *argonv1.Volume) error {
 // replaceVolume puts v in the place of old, and keeps old under v's staged name.
 func (p *plan) replaceVolume(st *catalog.State, old, v *argonv1.Volume) error {
 	name, user := old.GetMeta().GetName(), volumeops.MachineUsing(st, old)
-	own := slices.ContainsFunc(p.old.Volumes, func(o *argonv1.Volume) bool { return o.GetMeta().GetName() == name })
 	switch {
-	case !p.options.GetReplace():
-		return ops.Errorf(ops.ReasonExists, "volume %s already exists: rename it, or restore in place with --replace", name)
-	case user != nil && !own:
-		return ops.Errorf(ops.ReasonInUse, "volume %s now belongs to %s: restore under another name with --as", name, volumeops.DescribeOwner(user))
 	case user != nil && old.GetMedium() != v.GetMedium() && p.to.GetKind() == catalog.KindVolume, old.GetCheckpointId() != "", old.GetBackupJobId() != "":
 		return ops.Errorf(ops.ReasonUnsuitable, "volume %s is another kind of device than the volume in the backup", name)
 	case record.IsContainer(user) && !record.Trusted(v):
@@ -192,7 +239,7 @@ func (p *plan) meta(saved *argonv1.Meta) (*argonv1.Meta, error) {
 	if p.old.Meta != nil {
 		meta.LastChange = &argonv1.Change{By: p.spec.GetStartedBy(), Time: timestamppb.New(p.Now()), FromRevision: meta.GetRevision()}
 	}
-	return meta, p.copyLabels(meta, saved)
+	return meta, p.copyLabels(meta, saved, p.old.Meta)
 }
 
 func (p *plan) machine(st *catalog.State) (err error) {
@@ -209,7 +256,7 @@ func (p *plan) machine(st *catalog.State) (err error) {
 		}
 	}
 	p.adaptSpec(st, m.GetSpec())
-	if err := p.keepRestrictions(st, m.GetMeta(), m.GetSpec()); err != nil {
+	if err := p.keepRestrictions(m.GetSpec()); err != nil {
 		return err
 	}
 	p.dropMissing(st, m.GetSpec())
@@ -267,15 +314,18 @@ func (p *plan) app(st *catalog.State) (err error) {
 	}
 	switch job := saved.GetSpec().GetJob(); {
 	case saved.GetDesired() != desiredRunning || p.options.GetStopped():
-	case job != nil && job.GetSchedule() == "" && !p.isAwaited():
+	case job != nil && job.GetSchedule() == "" && !p.isAwaited(st, g):
 		p.notef("the job is stopped, so that it does not run a second time")
 	case job != nil && p.lacksVolume(st, saved):
 		p.notef("the job is stopped, because it mounts a volume that is not in its backup: starting the job creates that volume empty, unless you restore the volume first")
+	case job != nil && job.GetSchedule() == "":
+		p.notef("the job runs again, because another app depends on it")
+		g.Desired = desiredRunning
 	default:
 		g.Desired = desiredRunning
 	}
 	for _, mount := range g.GetSpec().GetVolumes() {
-		mount.Name = p.volumeName(mount.GetName())
+		mount.Name = p.mountName(st, mount.GetName())
 		if v := catalog.Named(&st.Volumes, apps.VolumeName(mount, 1)); v != nil {
 			matchVolume(mount, v)
 		}
@@ -284,7 +334,7 @@ func (p *plan) app(st *catalog.State) (err error) {
 		return err
 	}
 	p.adaptSpec(st, g.GetSpec().GetTemplate())
-	if err := p.keepAppRestrictions(st, g); err != nil {
+	if err := p.keepAppRestrictions(g); err != nil {
 		return err
 	}
 	p.instanceAddresses(st, g)
@@ -292,8 +342,22 @@ func (p *plan) app(st *catalog.State) (err error) {
 	if err := appops.PlanRestore(st, p.txn, p.old.App, g, p.Now()); err != nil {
 		return err
 	}
+	p.startAwaitedJobs(st, g)
+	if saved.GetUpdatePaused() {
+		p.notef(pausedUpdateWarning)
+	}
 	instances, successors := p.instances(st, g)
 	return p.firewall(st, instances, successors)
+}
+
+// mountName returns the name or pattern by which a restored app mounts a saved volume.
+func (p *plan) mountName(st *catalog.State, name string) string {
+	for _, saved := range p.definition.GetVolumes() {
+		if saved.GetMeta().GetName() == name {
+			return st.Volumes.Get(p.volumeIDs[saved.GetMeta().GetId()]).GetMeta().GetName()
+		}
+	}
+	return p.volumeName(name)
 }
 
 // leaveMissingGroup takes a new app out of a messaging group whose owner neither exists nor is being restored.
@@ -311,7 +375,7 @@ func (p *plan) leaveMissingGroup(st *catalog.State, c *argonv1.Container) {
 // lacksVolume reports whether a job mounts a volume that neither its backup nor the cluster has.
 func (p *plan) lacksVolume(st *catalog.State, saved *argonv1.App) bool {
 	return slices.ContainsFunc(backups.MountedNames(st, saved), func(name string) bool {
-		return catalog.Named(&st.Volumes, p.volumeName(name)) == nil
+		return catalog.Named(&st.Volumes, p.mountName(st, name)) == nil
 	})
 }
 
@@ -325,14 +389,6 @@ func matchVolume(mount *argonv1.AppVolume, v *argonv1.Volume) {
 			s.Store = driver.StoreName(v)
 		}
 	}
-}
-
-// isAwaited reports whether another app of the recovery depends on this one.
-func (p *plan) isAwaited() bool {
-	return slices.ContainsFunc(p.entries, func(other *restorer) bool {
-		return other.to.GetProject() == p.to.GetProject() &&
-			slices.ContainsFunc(other.definition.GetApp().GetSpec().GetDependsOn(), func(d *argonv1.AppDependency) bool { return d.GetApp() == p.to.GetName() })
-	})
 }
 
 // instanceAddresses chooses the addresses in an app's template. A share asks for its former addresses,
@@ -366,6 +422,7 @@ func (p *plan) adaptSpec(st *catalog.State, s *argonv1.MachineSpec) {
 			nic.Aliases, nic.AllowedIps, nic.AllowedMacs = nil, nil, nil
 		}
 	}
+	p.noteOtherShares(st, s)
 	s.Ports = slices.DeleteFunc(s.Ports, func(port *argonv1.PublishedPort) bool {
 		err := machineops.CheckPortsFree(st, p.to.GetName(), []*argonv1.PublishedPort{port})
 		if err != nil {
@@ -373,6 +430,21 @@ func (p *plan) adaptSpec(st *catalog.State, s *argonv1.MachineSpec) {
 		}
 		return err != nil
 	})
+}
+
+// noteOtherShares reports the shares that a new workload mounts, but that its original cannot have mounted.
+// The mounts stay, because such a share may have been restored for this workload.
+func (p *plan) noteOtherShares(st *catalog.State, s *argonv1.MachineSpec) {
+	for _, mount := range s.GetShares() {
+		share := shares.Named(st, mount.GetName())
+		if share == nil || p.old.Meta != nil || p.createdDuringJob(share) {
+			continue
+		}
+		newer := share.GetMeta().GetCreated().AsTime().After(p.backup.GetTime().AsTime())
+		if newer || p.to.GetProject() != p.backup.GetSubject().GetProject() {
+			p.notef("share %s is not the original share: check that the workload should have access", mount.GetName())
+		}
+	}
 }
 
 // dropMissing removes the shares and devices that this cluster lacks from a machine's spec.

@@ -1,21 +1,18 @@
 package backupjob
 
 import (
-	"maps"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // keepRestrictions keeps a restore in place from granting access that the replaced workload lacks.
-func (p *plan) keepRestrictions(st *catalog.State, meta *argonv1.Meta, s *argonv1.MachineSpec) error {
+func (p *plan) keepRestrictions(s *argonv1.MachineSpec) error {
 	current := proto.CloneOf(p.old.Spec())
 	if current == nil {
 		return nil
@@ -23,7 +20,8 @@ func (p *plan) keepRestrictions(st *catalog.State, meta *argonv1.Meta, s *argonv
 	if p.options.GetNetwork() == "" && networkops.JoinsNetwork(current, s) {
 		if p.definition.GetCheckpoint() != nil {
 			return ops.Errorf(ops.ReasonUnsuitable,
-				"machine %s has left a network since the backup: join that network, or use --discard-memory", meta.GetName())
+				"machine %s has left a network since the backup: join that network, or use --discard-memory",
+				p.to.GetName())
 		}
 		p.notef("the workload keeps its current NICs, because it has left a network since the backup")
 		s.Networks = current.GetNetworks()
@@ -37,21 +35,31 @@ func (p *plan) keepRestrictions(st *catalog.State, meta *argonv1.Meta, s *argonv
 	if c := s.GetContainer(); c != nil {
 		p.keepContainerRestrictions(c, current.GetContainer())
 	}
-	return p.keepFirewallLabels(st, meta, s)
+	return nil
 }
 
 // keepAppRestrictions is like keepRestrictions, and also covers the settings outside an app's template.
-func (p *plan) keepAppRestrictions(st *catalog.State, g *argonv1.App) error {
+func (p *plan) keepAppRestrictions(g *argonv1.App) error {
 	if p.old.App == nil {
 		return nil
 	}
-	s, allowed := g.GetSpec(), p.old.App.GetSpec().GetAllowMessaging()
-	if !slices.Equal(s.GetAllowMessaging(), allowed) {
+	s, current := g.GetSpec(), proto.CloneOf(p.old.App.GetSpec())
+	if !slices.Equal(s.GetAllowMessaging(), current.GetAllowMessaging()) {
 		p.notef("the list of apps that may join the messaging group keeps its current value")
-		s.AllowMessaging = slices.Clone(allowed)
+		s.AllowMessaging = current.GetAllowMessaging()
+	}
+	if !apps.SamePlacement(s, current) || !proto.Equal(s.GetBackupHooks(), current.GetBackupHooks()) {
+		p.notef("the app keeps its current placement constraints and backup hooks")
+		s.Zone, s.ServerLabels, s.BackupHooks = current.GetZone(), current.GetServerLabels(), current.GetBackupHooks()
+	}
+	for _, mount := range s.GetVolumes() {
+		if !mount.GetReadOnly() && isNowReadOnly(mount, current.GetVolumes()) {
+			p.notef("volume %s stays read-only at %s", mount.GetName(), mount.GetPath())
+			mount.ReadOnly = true
+		}
 	}
 	mounts := len(s.GetTemplate().GetShares())
-	if err := p.keepRestrictions(st, g.GetMeta(), s.GetTemplate()); err != nil {
+	if err := p.keepRestrictions(s.GetTemplate()); err != nil {
 		return err
 	}
 	if len(s.GetTemplate().GetShares()) < mounts {
@@ -59,6 +67,23 @@ func (p *plan) keepAppRestrictions(st *catalog.State, g *argonv1.App) error {
 		g.Desired = desiredStopped
 	}
 	return nil
+}
+
+// isNowReadOnly reports whether the volume of a saved mount is now read-only at that path, or at all its paths.
+func isNowReadOnly(saved *argonv1.AppVolume, current []*argonv1.AppVolume) bool {
+	var readOnly, writable bool
+	for _, now := range current {
+		switch {
+		case now.GetName() != saved.GetName():
+		case now.GetPath() == saved.GetPath():
+			return now.GetReadOnly()
+		case now.GetReadOnly():
+			readOnly = true
+		default:
+			writable = true
+		}
+	}
+	return readOnly && !writable
 }
 
 func (p *plan) keepShareRestrictions(s *argonv1.MachineSpec, current []*argonv1.ShareMount) {
@@ -104,28 +129,4 @@ func dropWithdrawn[T any](p *plan, noun string, saved, current []T, equal func(a
 		p.notef("the %s that were removed or changed since the backup are not restored", noun)
 	}
 	return kept
-}
-
-// keepFirewallLabels keeps the current values of the labels that firewall rules select.
-func (p *plan) keepFirewallLabels(st *catalog.State, meta *argonv1.Meta, s *argonv1.MachineSpec) error {
-	labels := map[string]string{}
-	maps.Copy(labels, meta.GetLabels())
-	for _, id := range record.NetworksOf(s) {
-		for rule := range st.RulesFor(id) {
-			for _, peer := range record.Peers(rule.GetSpec()) {
-				key, _, _ := strings.Cut(peer.GetLabel(), "=")
-				delete(labels, key)
-				if value, ok := p.old.Meta.GetLabels()[key]; ok {
-					labels[key] = value
-				}
-			}
-		}
-	}
-	if maps.Equal(labels, meta.GetLabels()) {
-		return nil
-	}
-	p.notef("the labels that firewall rules select keep their current values")
-	return p.copyLabels(meta, &argonv1.Meta{
-		Labels: labels, InheritedLabels: meta.GetInheritedLabels(), DeletionProtection: meta.GetDeletionProtection(),
-	})
 }

@@ -49,6 +49,9 @@ func TestRestoreInPlaceKeepsRestrictions(t *testing.T) {
 			saved:   `template {networks {no_anti_spoofing: true allowed_ips: "a" allowed_macs: "b" trunk_vlans: 1}}`,
 			current: `template {networks {}}`,
 		},
+		"hooks":         {current: `backup_hooks {before: "sync"}`},
+		"placement":     {saved: `zone: "a"`, current: `zone: "b"`},
+		"volume mount":  {saved: `volumes {name: "v"}`, current: `volumes {name: "v" read_only: true}`},
 		"removed share": {saved: `template {shares {name: "s"}}`, current: `template {}`, stops: true},
 		"read-only share": {
 			saved:   `template {shares {name: "s" path: "/old"}}`,
@@ -58,7 +61,7 @@ func TestRestoreInPlaceKeepsRestrictions(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			g, p := appWith(t, tc.saved), planOver(appWith(t, tc.current))
-			if err := p.keepAppRestrictions(catalog.NewState(), g); err != nil {
+			if err := p.keepAppRestrictions(g); err != nil {
 				t.Fatal(err)
 			}
 			want, stopped := appWith(t, cmp.Or(tc.want, tc.current)).GetSpec(), g.GetDesired() == desiredStopped
@@ -73,7 +76,7 @@ func TestMemoryIsNotRestoredIntoALeftNetwork(t *testing.T) {
 	p, saved := planOver(nil), &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: "left"}}}
 	p.old.Machine = &argonv1.Machine{Spec: &argonv1.MachineSpec{}}
 	p.definition = &argonv1.BackupDefinition{Checkpoint: &argonv1.Checkpoint{}}
-	if err := p.keepRestrictions(catalog.NewState(), nil, saved); reasonOf(err) != ops.ReasonUnsuitable {
+	if err := p.keepRestrictions(saved); reasonOf(err) != ops.ReasonUnsuitable {
 		t.Errorf("got %v, want a refusal", err)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -55,7 +57,7 @@ func replacePlan(t *testing.T, items ...*argonv1.BackupItem) *catalog.State {
 	}
 	staged := opstest.PutVolume(st, p.stagedName(old), "a")
 	staged.BackupJobId, staged.Meta.Revision, old.Meta.Revision = "job", 1, 1
-	if err := p.volume(st, old); err != nil {
+	if err := p.volume(st, old, old); err != nil {
 		t.Fatal(err)
 	}
 	st, _ = p.txn.Preview(st)
@@ -109,5 +111,46 @@ func TestServiceWarnsOfOmittedVolume(t *testing.T) {
 	j.warnOfOmissions(&capture{state: st, Workload: backups.Workload{App: g}})
 	if len(j.warnings) != 1 {
 		t.Errorf("got warnings %q, want one about the volume", j.warnings)
+	}
+}
+
+func TestBackupWarnsOfPausedUpdate(t *testing.T) {
+	j, g := &job{}, &argonv1.App{UpdatePaused: true}
+	j.warnOfOmissions(&capture{state: catalog.NewState(), Workload: backups.Workload{App: g}})
+	if len(j.warnings) != 1 {
+		t.Errorf("got warnings %q, want one about the update", j.warnings)
+	}
+}
+
+func TestRestoreStartsAwaitedJob(t *testing.T) {
+	for spec, want := range map[string]argonv1.DesiredState{
+		`job {}`:                           desiredRunning,
+		`job {} volumes {name: "missing"}`: desiredStopped,
+	} {
+		st, p, job := catalog.NewState(), planOver(nil), appWith(t, spec)
+		job.Meta, job.Desired = &argonv1.Meta{Id: "init", Name: "init", Revision: 1}, desiredStopped
+		st.Apps.Put("init", job)
+		web := appWith(t, `depends_on {app: "init" condition: DEPENDENCY_CONDITION_COMPLETED}`)
+		p.txn = &catalog.Txn{}
+		p.startAwaitedJobs(st, web)
+		after, _ := p.txn.Preview(st)
+		if got := after.Apps.Get("init").GetDesired(); got != want || len(p.notes) != 1 {
+			t.Errorf("%s: got %v with the notes %q, want %v and a note", spec, got, p.notes, want)
+		}
+		web.Meta, web.WaitingFor = &argonv1.Meta{Id: "web", Name: "web"}, "job init"
+		st.Apps.Put("web", web)
+		if !p.isAwaited(st, job) {
+			t.Error("a job that is restored after its dependent would stay stopped")
+		}
+	}
+}
+
+func TestRestoreWarnsOfNewerShare(t *testing.T) {
+	st, p, share := catalog.NewState(), planOver(nil), appWith(t, `template {container {export {}}}`)
+	p.job, share.Meta = &job{}, &argonv1.Meta{Id: "home", Name: "home", Created: timestamppb.Now()}
+	st.Apps.Put("home", share)
+	p.noteOtherShares(st, &argonv1.MachineSpec{Shares: []*argonv1.ShareMount{{Name: "home"}}})
+	if len(p.notes) != 1 {
+		t.Errorf("got the notes %q, want one about the share", p.notes)
 	}
 }

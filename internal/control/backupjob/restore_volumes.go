@@ -91,7 +91,15 @@ func (r *restorer) stage(ctx context.Context) error {
 func (r *restorer) planVolume(st *catalog.State, txn *catalog.Txn, saved *argonv1.Volume) error {
 	blob := r.blobOf(saved)
 	want := volumeops.CreateOptions{Name: r.stagedName(saved), Size: cmp.Or(blob.GetSizeBytes(), saved.GetSizeBytes()), BackupJob: r.id, Untrusted: true}
-	want.Storage, want.Replicas = r.storageFor(st, saved)
+	old, err := r.replaced(st)
+	if err != nil {
+		return err
+	}
+	settings := saved
+	if current := r.counterparts(st, old)[saved]; current != nil && !driver.Of(current).Local {
+		settings = current
+	}
+	want.Storage, want.Replicas = r.storageFor(st, settings)
 	if blob.GetDataBytes() > 0 {
 		want.Restore = &argonv1.VolumeRestore{Target: r.spec.GetTarget(), BackupId: r.backup.GetId(), Blob: blob, AllowDamage: r.options.GetAllowDamage()}
 	}
@@ -99,11 +107,11 @@ func (r *restorer) planVolume(st *catalog.State, txn *catalog.Txn, saved *argonv
 		return ops.Errorf(ops.ReasonNoCapacity, "volume %s needs %s, but store %s has only %s free", saved.GetMeta().GetName(),
 			humanize.IBytes(blob.GetDataBytes()), want.Storage.GetStore(), humanize.IBytes(store.GetStatus().GetAvailableBytes()))
 	}
-	_, err := volumeops.PlanCreate(r.Parts, st, txn, want)
+	_, err = volumeops.PlanCreate(r.Parts, st, txn, want)
 	return err
 }
 
-// storageFor returns a volume's former store and constraints, as far as this cluster can provide them.
+// storageFor returns a volume's store and constraints, as far as this cluster can provide them.
 func (r *restorer) storageFor(st *catalog.State, saved *argonv1.Volume) (_ *argonv1.Storage, replicas uint32) {
 	name, store := saved.GetMeta().GetName(), cmp.Or(r.options.GetStore(), driver.StoreName(saved))
 	_, external := driver.Engine(store)

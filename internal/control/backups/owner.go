@@ -42,7 +42,7 @@ func (o volumeOwners) owns(st *catalog.State, g *argonv1.App, v *argonv1.Volume)
 	id, project := g.GetMeta().GetId(), g.GetMeta().GetProject()
 	for m := range st.MachinesOf(v.GetMeta().GetId()) { // The usual case needs no search through all apps.
 		user := st.Apps.Get(m.GetInstanceOf().GetAppId())
-		if user != nil && isService(user) && matchesVolume(user, v.GetMeta().GetName()) {
+		if user != nil && isService(user) && Mounts(user, v.GetMeta().GetName()) {
 			return user.GetMeta().GetId() == id
 		}
 	}
@@ -115,7 +115,8 @@ func mountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume)
 
 func isService(g *argonv1.App) bool { return g.GetSpec().GetJob() == nil }
 
-func matchesVolume(g *argonv1.App, volume string) bool {
+// Mounts reports whether the name of a volume matches one of an app's mounts.
+func Mounts(g *argonv1.App, volume string) bool {
 	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool {
 		return apps.MatchesVolume(mount, volume)
 	})
