@@ -54,10 +54,11 @@ func ParseSchedule(text, zone string) (cron.Schedule, error) {
 	if wildcard(dayOfMonth) || wildcard(dayOfWeek) { // Both days must match, even with a step such as */2.
 		spec.Dom |= starBit
 	}
-	if spec.Next(time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)).IsZero() {
+	schedule := zonedSchedule{spec, location, !wildcard(minute) && !wildcard(hour) && fields[0] != "@hourly"}
+	if schedule.Next(time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)).IsZero() {
 		return nil, fmt.Errorf("schedule %q never fires", text)
 	}
-	return zonedSchedule{spec, location, !wildcard(minute) && !wildcard(hour) && fields[0] != "@hourly"}, nil
+	return schedule, nil
 }
 
 // sundayAsZero rewrites a day-of-week field for the parser, which accepts Sunday neither as 7 nor
@@ -94,7 +95,9 @@ type zonedSchedule struct {
 
 // Next returns the first scheduled time after t, or the zero time if there is none in five years.
 func (s zonedSchedule) Next(t time.Time) time.Time {
-	for period := t; ; { // Each iteration searches one period with a constant UTC offset.
+	// Each iteration searches one period with a constant UTC offset. The search needs its own limit, because
+	// daylight saving changes can skip every occurrence.
+	for period, limit := t, t.AddDate(5, 0, 0); period.Before(limit); {
 		start, end := period.In(s.location).ZoneBounds()
 		if !end.IsZero() && !end.After(period) { // ZoneBounds can end a leap year one day early.
 			end = end.Add(24 * time.Hour)
@@ -112,6 +115,7 @@ func (s zonedSchedule) Next(t time.Time) time.Time {
 		}
 		period, t = end, end.Add(-time.Second)
 	}
+	return time.Time{}
 }
 
 // shiftAt returns how far the wall clock jumps forward at t, or 0 if the schedule does not

@@ -60,3 +60,10 @@ func FuzzScheduleAdvances(f *testing.F) {
 		}
 	})
 }
+
+func TestScheduleThatIsAlwaysSkipped(t *testing.T) {
+	const lastSundayInMarch = "* 2 25-31 3 */7"
+	if err := CheckSchedule(lastSundayInMarch, "Europe/Berlin"); err == nil {
+		t.Error("the schedule was accepted, although daylight saving time skips every occurrence")
+	}
+}
