@@ -124,8 +124,28 @@ func (g *Guard) quarantined(st *catalog.State, subject catalog.Ref) bool {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	f, ok := g.faults[subject]
-	return ok && time.Now().Before(f.retryAt) && f.GetIntent() == st.Intent(subject)
+	if len(g.faults) == 0 {
+		return false
+	}
+	return g.failures(st, subject) > 0 || g.failures(st, projectOf(st, subject)) >= maxProjectStalls
+}
+
+// failures returns a subject's number of failures, or 0 if its backoff has ended. The caller must hold g.mu.
+func (g *Guard) failures(st *catalog.State, subject catalog.Ref) uint32 {
+	if f := g.faults[subject]; time.Now().Before(f.retryAt) && f.GetIntent() == st.Intent(subject) {
+		return f.GetFailures()
+	}
+	return 0
+}
+
+// projectOf returns the project of a tenant's record. It returns the zero Ref for other subjects, and for the
+// default project, in which cluster admins work.
+func projectOf(st *catalog.State, subject catalog.Ref) catalog.Ref {
+	key := st.Meta(subject).GetProject()
+	if key == "" || st.ProjectByKey(key) == nil {
+		return catalog.Ref{}
+	}
+	return catalog.Ref{Kind: catalog.KindProject, ID: st.ProjectByKey(key).GetMeta().GetId()}
 }
 
 // fail completes and records a fault. It returns the time of the next attempt.

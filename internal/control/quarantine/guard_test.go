@@ -149,3 +149,45 @@ func TestStallOutsideRecords(t *testing.T) {
 		}
 	})
 }
+
+func TestRepeatedStallsQuarantineTheProject(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, stalls := newFixture(), 0
+		f.st.Load().Projects.Put("P", &argonv1.Project{Meta: &argonv1.Meta{Id: "P", Name: "shop"}})
+		for i := range 2 * maxProjectStalls {
+			app := catalog.Ref{Kind: catalog.KindApp, ID: fmt.Sprint(i)}
+			f.st.Load().Apps.Put(app.ID, &argonv1.App{Meta: &argonv1.Meta{Id: app.ID, Project: "shop"}})
+			if f.lead(t, func(g *Guard) { g.Do(f.st.Load(), app, func() { <-t.Context().Done() }) }) != nil {
+				stalls++
+			}
+		}
+		if other := f.guard().Do(f.st.Load(), web, func() {}); stalls != maxProjectStalls || other != Done {
+			t.Errorf("%d stalls, want %d; the outcome in another project is %d", stalls, maxProjectStalls, other)
+		}
+	})
+}
+
+func TestFormerLeaderRestartsAfterItsSuccessor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, restarts := newFixture(), make(chan string)
+		for _, name := range []string{"former", "successor"} {
+			ctx, depose := context.WithCancel(t.Context())
+			g := f.guard()
+			g.opts.Log = slog.New(slog.DiscardHandler)
+			go func() {
+				defer depose()
+				_ = g.Run(ctx, map[string]func(context.Context) error{"test": func(context.Context) error {
+					g.Do(f.st.Load(), web, func() { <-t.Context().Done() })
+					return nil
+				}})
+				restarts <- name
+			}()
+			if time.Sleep(2 * tick); name == "former" {
+				depose()
+			}
+		}
+		if first, second := <-restarts, <-restarts; first != "successor" {
+			t.Errorf("the %s leader restarted before the %s", first, second)
+		}
+	})
+}

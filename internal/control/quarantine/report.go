@@ -19,6 +19,15 @@ func Reason(st *catalog.State, kind string, r record.Named) string {
 }
 
 func reason(f *argonv1.Fault) string {
+	switch {
+	case f.GetKind() != catalog.KindProject:
+	case f.GetFailures() < maxProjectStalls:
+		return fmt.Sprintf("the cause of %d of the %d leader stalls that quarantine a project",
+			f.GetFailures(), maxProjectStalls)
+	default:
+		return "quarantined, and its workloads do not fail over: its objects have repeatedly stalled the leader; " +
+			"remove those objects, and then change any setting of the project to retry"
+	}
 	return "quarantined: " + f.GetError() + "; change or remove it to retry now, and please report this bug"
 }
 

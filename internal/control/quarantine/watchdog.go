@@ -28,6 +28,12 @@ const (
 	// about the whole catalog, which takes seconds in the largest clusters.
 	recordTicks = 10
 	loopTicks   = 60
+	// maxProjectStalls is the number of stalls after which all records of a project are quarantined. Otherwise
+	// a tenant could repeat a stall indefinitely, with new or changed records.
+	maxProjectStalls = 3
+	// deposedDelay is how long a former leader postpones its restart. Its successor may have stalled on the
+	// same record, and two voters that restart together can cost the quorum.
+	deposedDelay = 30 * time.Second
 	// probation is the time after a retry at which a fault that has not recurred is forgotten.
 	probation = 30 * time.Second
 	// maxSaved limits the faults in the cluster record, which every server receives.
@@ -68,7 +74,7 @@ func (g *Guard) Run(ctx context.Context, loops map[string]func(context.Context) 
 		case <-time.After(backoff.UntilNextTick(tick)):
 		}
 		if s := g.findStall(); s != nil {
-			return g.reportStall(context.WithoutCancel(ctx), s)
+			return g.reportStall(ctx, s)
 		}
 		g.forget(g.opts.State())
 		g.save(ctx)
@@ -106,7 +112,13 @@ func (g *Guard) reportStall(ctx context.Context, s *step) error {
 	_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // A Builder never fails.
 	g.opts.Log.Error(StallMessage, "kind", s.subject.Kind, "id", s.subject.ID, "stacks", stacks.String())
 	g.fail(s.st, s.subject, &argonv1.Fault{Error: ErrStalled.Error() + " and was restarted", Stalled: true})
-	g.save(ctx)
+	if project := projectOf(s.st, s.subject); project.ID != "" {
+		g.fail(s.st, project, &argonv1.Fault{Error: ErrStalled.Error(), Stalled: true})
+	}
+	g.save(context.WithoutCancel(ctx))
+	if ctx.Err() != nil {
+		time.Sleep(deposedDelay)
+	}
 	time.Sleep(tick) // If the next leader had not received the fault yet, it would stall too.
 	return fmt.Errorf("plan %s %s: %w", s.subject.Kind, s.subject.ID, ErrStalled)
 }
