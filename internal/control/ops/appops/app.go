@@ -107,7 +107,7 @@ func (s Apps) RollBackApp(ctx context.Context, req *argonv1.RollBackAppRequest) 
 		if err := checkNotShare(g); err != nil {
 			return err
 		}
-		i := apps.LastGood(g)
+		i := apps.RollbackTarget(g)
 		if to := req.GetTo(); to != 0 {
 			i = slices.IndexFunc(g.GetHistory(), func(r *argonv1.AppRevision) bool { return r.GetRevision() == to })
 		} else if i < 0 && len(g.GetHistory()) > 0 {
@@ -118,7 +118,7 @@ func (s Apps) RollBackApp(ctx context.Context, req *argonv1.RollBackAppRequest) 
 			return ops.Errorf(ops.ReasonUnsuitable, "%s has no such revision to roll back to", ops.Resource{Kind: "app", Name: req.GetName()}).
 				Suggest(ops.Remedy(ops.ActionListRevisions, "app", req.GetName()))
 		}
-		return applySpec(st, g, apps.RolledBack(g.GetSpec(), g.GetHistory()[i].GetSpec()), timestamppb.New(s.Parts.Now()))
+		return rollBackTo(st, g, g.GetHistory()[i].GetSpec(), timestamppb.New(s.Parts.Now()))
 	})
 	if err != nil {
 		return nil, err
@@ -137,16 +137,25 @@ func applySpec(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec, now *ti
 		return ops.Errorf(ops.ReasonUnsuitable, "%s cannot become a singleton, because an instance on a disconnected server would keep running: remove the app and create it again",
 			ops.Resource{Kind: "app", Name: g.GetMeta().GetName()})
 	}
+	// Scaling an app must not roll out a version of a secret from which the app was rolled back.
+	if unchanged := withSecretVersions(st, g.GetSpec(), old); apps.SameInstances(old, unchanged) {
+		g.Spec = unchanged
+	}
+	startUpdate(g, old, now)
+	return nil
+}
+
+// startUpdate records the consequences of a change from the old spec to the app's current, validated spec.
+func startUpdate(g *argonv1.App, old *argonv1.AppSpec, now *timestamppb.Timestamp) {
 	if g.GetSpec().GetJob() == nil {
 		g.Run, g.RunStarted, g.RunEnded = 0, nil, nil
 	}
 	resumeUpdate(g)
 	if !apps.SameInstances(old, g.GetSpec()) || !apps.SamePlacement(old, g.GetSpec()) {
 		NewRevision(g, old, now)
-	} else if g.GetUpdatePaused() && !proto.Equal(old, spec) {
+	} else if g.GetUpdatePaused() && !proto.Equal(old, g.GetSpec()) {
 		g.UpdatePaused, g.Problem = false, "" // the controller reevaluates the update
 	}
-	return nil
 }
 
 // resumeUpdate lets the controller verify a revision that was created while the app ran no instance.
@@ -373,9 +382,6 @@ func (s Apps) Remove(ctx context.Context, req *argonv1.RemoveAppRequest, check f
 		s.Parts.Log.Warn("failed to delete the app's keys", "app", req.GetName(), "err", err)
 	}
 	slices.Sort(kept)
-	if err != nil {
-		return nil, err
-	}
 	return &argonv1.RemoveAppResponse{KeptVolumes: slices.Compact(kept)}, nil
 }
 
@@ -389,10 +395,10 @@ func checkInstancesStoppable(st *catalog.State, appID, action string) error {
 	return nil
 }
 
-// crashLoop describes an instance that is running, but has crashed repeatedly. It returns "" if there is none.
+// crashLoop describes an instance that has crashed repeatedly and reports no current failure, or returns "".
 func crashLoop(st *catalog.State, g *argonv1.App) string {
 	for m := range st.InstancesOf(g.GetMeta().GetId()) {
-		if s := m.GetStatus(); record.Running(m) && s.GetCrashes() > 1 {
+		if s := m.GetStatus(); record.ToRun(m) && s.GetCrashes() > 1 && s.GetReason() == "" {
 			return fmt.Sprintf("instance %d is in a crash loop: %s", m.GetInstanceOf().GetNumber(), s.GetLastFailure())
 		}
 	}

@@ -1,10 +1,10 @@
 package appops
 
 import (
-	"fmt"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -19,16 +19,10 @@ import (
 // It performs no I/O, but may modify g.
 func PlanAutomaticRollback(st *catalog.State, g *argonv1.App) (records []proto.Message, err error) {
 	st = st.InProjectOf(g)
-	// Validation selects the latest version of each secret, which may be the cause of the failure.
-	if err := planSpec(st, proto.CloneOf(g)); err != nil {
+	if err := runSteps(st, proto.CloneOf(g), planSpec, checkVolumesRemain); err != nil {
 		return nil, err
 	}
-	replaceExpiredSecrets(st, g)
-	for _, v := range g.GetSpec().GetVolumes() {
-		if !volumeExists(st, v) { // The controller would create an empty volume.
-			return nil, fmt.Errorf("volume %s no longer exists", v.GetName())
-		}
-	}
+	g.Spec = withSecretVersions(st, g.GetSpec(), g.GetSpec())
 	// An admin's ports also open on localhost. Nobody grants or withdraws that access, so it must not prevent
 	// the rollback of a changed port. The app is therefore admitted as if a project member had created it.
 	asMember := proto.CloneOf(g)
@@ -47,15 +41,50 @@ func PlanAutomaticRollback(st *catalog.State, g *argonv1.App) (records []proto.M
 	return records, nil
 }
 
-// replaceExpiredSecrets selects the latest version of each secret whose requested version is no longer stored.
-func replaceExpiredSecrets(st *catalog.State, g *argonv1.App) {
-	for _, use := range g.GetSpec().GetTemplate().GetContainer().GetSecrets() {
+// rollBackTo returns an app to a previous spec at a user's request. The app keeps the latest versions of its
+// secrets, unless those versions may be the reason for the rollback.
+func rollBackTo(st *catalog.State, g *argonv1.App, previous *argonv1.AppSpec, now *timestamppb.Timestamp) error {
+	old := g.GetSpec()
+	g.Spec = apps.RolledBack(old, previous)
+	if err := runSteps(st, g, planApp, checkVolumesRemain); err != nil {
+		return err
+	}
+	if g.GetUnverified() || apps.SameInstances(old, g.GetSpec()) {
+		g.Spec = withSecretVersions(st, g.GetSpec(), previous)
+	}
+	startUpdate(g, old, now)
+	return nil
+}
+
+// withSecretVersions returns a copy of a validated spec, in which each secret has the same version as in
+// another spec. A secret gets the latest version if the other version is no longer stored.
+func withSecretVersions(st *catalog.State, spec, other *argonv1.AppSpec) *argonv1.AppSpec {
+	versions := map[string]uint32{}
+	for _, use := range other.GetTemplate().GetContainer().GetSecrets() {
+		versions[use.GetName()] = use.GetVersion()
+	}
+	spec = proto.CloneOf(spec)
+	for _, use := range spec.GetTemplate().GetContainer().GetSecrets() {
+		wanted := func(v *argonv1.SecretValue) bool { return v.GetVersion() == versions[use.GetName()] }
 		s := catalog.Named(&st.Secrets, use.GetName())
-		requested := func(v *argonv1.SecretValue) bool { return v.GetVersion() == use.GetVersion() }
-		if !slices.ContainsFunc(s.GetValues(), requested) {
-			use.Version = secret.Latest(s)
+		use.Version = secret.Latest(s)
+		if slices.ContainsFunc(s.GetValues(), wanted) {
+			use.Version = versions[use.GetName()]
 		}
 	}
+	return spec
+}
+
+// checkVolumesRemain rejects a rollback that would mount a new, empty volume in place of a removed or renamed one.
+func checkVolumesRemain(st *catalog.State, g *argonv1.App) error {
+	mounted := st.Apps.Get(g.GetMeta().GetId()).GetSpec().GetVolumes()
+	for _, v := range g.GetSpec().GetVolumes() {
+		if apps.IndexOfVolume(mounted, v) < 0 && !volumeExists(st, v) {
+			return ops.Errorf(ops.ReasonUnsuitable,
+				"volume %s no longer exists: restore it, or update the app to mount a new volume", v.GetName())
+		}
+	}
+	return nil
 }
 
 func volumeExists(st *catalog.State, mount *argonv1.AppVolume) bool {

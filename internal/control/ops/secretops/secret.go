@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // Secrets implements the operations on secrets and their encryption keys.
@@ -125,6 +126,9 @@ func neededValues(st *catalog.State, s *argonv1.Secret) (kept []*argonv1.SecretV
 	}
 	for g := range st.AppsWith(s.GetMeta().GetName()) {
 		note(g.GetSpec().GetTemplate())
+		if i := apps.RollbackTarget(g); i >= 0 && g.GetUnverified() {
+			note(g.GetHistory()[i].GetSpec().GetTemplate())
+		}
 	}
 	for m := range st.MachinesWith(s.GetMeta().GetName()) {
 		note(m.GetSpec())

@@ -45,25 +45,20 @@ func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
 	return s
 }
 
-// LastGood returns the index of the latest revision in an app's history that did not fail, or -1.
-func LastGood(g *argonv1.App) int {
-	for i, r := range slices.Backward(g.GetHistory()) {
-		if r.GetFailure() == "" {
-			return i
-		}
-	}
-	return -1
-}
-
-// RollbackTarget returns the index of the revision that an automatic rollback restores, or -1. It prefers
-// a revision whose instances became healthy over a later revision whose update never completed.
+// RollbackTarget returns the index of the revision that a rollback restores by default, or -1. It skips failed
+// revisions, and prefers one whose instances became healthy over a later one whose update never completed.
 func RollbackTarget(g *argonv1.App) int {
+	unverified := -1
 	for i, r := range slices.Backward(g.GetHistory()) {
-		if r.GetFailure() == "" && !r.GetUnverified() {
+		switch {
+		case r.GetFailure() != "":
+		case !r.GetUnverified():
 			return i
+		default:
+			unverified = max(unverified, i)
 		}
 	}
-	return LastGood(g)
+	return unverified
 }
 
 // SamePlacement reports whether two specs require the same zone and server labels.

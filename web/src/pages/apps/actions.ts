@@ -175,7 +175,8 @@ export const rollBackApp = (app: Named, to: number) =>
   });
 
 export function appActions(app: Live<"app">): Actions {
-  const previous = app.record.history.findLast((r) => !r.failure);
+  const candidates = app.record.history.filter((r) => !r.failure);
+  const previous = candidates.findLast((r) => !r.unverified) ?? candidates.at(-1);
   return [update(app), scale(app), previous && rollBackApp(app, previous.revision)];
 }
 
