@@ -25,8 +25,22 @@ import (
 // This file reconciles the number and revision of each app's instances. Instances are placed like
 // machines (see machine.go).
 
+// maxInstanceUpdates limits the instances of one app that a pass creates or updates, so that a large app
+// cannot delay failovers.
+const maxInstanceUpdates = 100
+
+// defersInstance reports whether the creation or update of an instance is left to a later pass.
+func (p *Planner) defersInstance() bool {
+	if p.instanceUpdates < maxInstanceUpdates {
+		return false
+	}
+	p.wait()
+	return true
+}
+
 // app plans the next step for an app's instances.
 func (p *Planner) app(g *argonv1.App) {
+	p.instanceUpdates = 0
 	instances := map[uint32]*argonv1.Machine{}
 	for m := range p.st.InstancesOf(g.GetMeta().GetId()) {
 		instances[m.GetInstanceOf().GetNumber()] = m
@@ -51,13 +65,30 @@ func (p *Planner) app(g *argonv1.App) {
 	if p.removeOtherKind(g, instances) {
 		return
 	}
-	for _, number := range slices.Sorted(maps.Keys(instances)) {
-		p.growVolumes(g, instances[number])
-	}
+	p.prepareInstances(g, instances)
 	if g.GetSpec().GetJob() != nil {
 		p.job(g, instances)
 	} else if !p.waitsForDependencies(g, instances) && !p.yieldsVolumes(g, instances) {
 		p.service(g, instances)
+	}
+}
+
+// prepareInstances plans the steps that wait for no dependency. It grows the volumes of the desired instances,
+// and removes the other instances if they are stopped, because a project's limits count only the desired ones.
+// It updates the records in the map.
+func (p *Planner) prepareInstances(g *argonv1.App, instances map[uint32]*argonv1.Machine) {
+	surplus := maps.Clone(instances)
+	for _, place := range apps.Slots(p.st, g) {
+		if m := instances[place.Number]; m != nil {
+			p.growVolumes(g, m)
+			delete(surplus, place.Number)
+		}
+	}
+	for _, number := range slices.Sorted(maps.Keys(surplus)) {
+		if m := surplus[number]; !record.ToRun(m) {
+			p.removeInstance(m)
+			instances[number] = p.st.Machines.Get(m.GetMeta().GetId())
+		}
 	}
 }
 
@@ -89,6 +120,8 @@ func (p *Planner) service(g *argonv1.App, instances map[uint32]*argonv1.Machine)
 			problem = cmp.Or(problem, fmt.Sprintf("start instance %d: %v", place.Number, denied))
 		case apps.LacksVolumes(m):
 			problem = cmp.Or(problem, p.reclaimVolumes(g, m))
+		case !record.ToRun(m) && tenancy.ExceedsApp(p.st, g, m): // The instance starts once it has been replaced.
+			current = append(current, m)
 		default:
 			current = append(current, p.syncInstance(g, m))
 		}
@@ -169,11 +202,15 @@ func (p *Planner) recordWait(g *argonv1.App, what string) {
 // createInstance plans the creation of an instance record and its missing volumes. On failure it
 // returns the reason, and a later plan retries.
 func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem string) {
+	if p.defersInstance() {
+		return ""
+	}
 	name := apps.Name(g, place.Number)
 	if other := catalog.NamedIn(&p.st.Machines, g.GetMeta().GetProject(), name); other != nil {
 		return fmt.Sprintf("instance name conflicts with %s %s; rename or remove it", record.Noun(other), name)
 	}
 	if err := tenancy.CheckInstanceQuota(p.st, g); err != nil {
+		p.instanceUpdates++
 		p.wait()
 		return fmt.Sprintf("create instance %d: %v", place.Number, err)
 	}
@@ -251,6 +288,9 @@ func (p *Planner) excludedServers(g *argonv1.App, place apps.Slot) (ids []string
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			has[driver.Home(p.st.Volumes.Get(id))] = true
 		}
+		if delete(has, ""); len(has) == p.st.Servers.Len() {
+			break
+		}
 	}
 	for id, s := range p.st.Servers.All() {
 		if has[id] && id != place.ServerID || place.ServerID != "" && place.ServerID != id || !apps.MatchesServer(p.st, g, s) {
@@ -319,8 +359,11 @@ func (p *Planner) update(g *argonv1.App, instances []*argonv1.Machine, surgePend
 		p.wait()
 		return "replace instances: " + err.Error()
 	}
-	spare := p.disruptionBudget(g, instances)
+	spare, onTrial := p.disruptionBudget(g, instances), p.isOnTrial(g)
 	for _, m := range stale {
+		if onTrial && isRecovering(m) && !p.isUnaffected(g, m) { // A failover must not spread a bad revision.
+			continue
+		}
 		// Updating an unhealthy or unaffected instance costs no availability.
 		if record.Healthy(m) && !p.isUnaffected(g, m) {
 			if spare--; spare < 0 || surgePending || apps.AwaitsImage(m) {
@@ -345,6 +388,9 @@ func (p *Planner) disruptionBudget(g *argonv1.App, instances []*argonv1.Machine)
 
 // replaceInstance updates an instance to the app's current revision.
 func (p *Planner) replaceInstance(g *argonv1.App, m *argonv1.Machine) (problem string) {
+	if p.defersInstance() {
+		return ""
+	}
 	if hold := machines.HoldOf(p.st, m); hold.MayRun() && !p.onLostServer(m) { // a new spec could lift the hold
 		p.wait()
 		return fmt.Sprintf("instance %d cannot be replaced: %s", m.GetInstanceOf().GetNumber(), hold.Explain(p.st, m))

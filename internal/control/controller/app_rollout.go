@@ -33,6 +33,9 @@ func (p *Planner) surge(g *argonv1.App, regular []*argonv1.Machine, m *argonv1.M
 		return surgeState{}
 	}
 	needed := slices.ContainsFunc(regular, func(m *argonv1.Machine) bool { return record.Healthy(m) && p.needsRestart(g, m) })
+	if m != nil && !needed { // The trial of the new revision continues while a regular instance fails over.
+		needed = slices.ContainsFunc(regular, func(m *argonv1.Machine) bool { return isRecovering(m) && p.needsRestart(g, m) })
+	}
 	required := g.GetSpec().GetUpdateOrder() == argonv1.UpdateOrder_UPDATE_ORDER_START_FIRST
 	switch {
 	case m == nil && !needed:
@@ -80,6 +83,28 @@ func (p *Planner) checkSurgeFits(g *argonv1.App) error {
 		Spec: template, InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId()},
 	})
 	return err
+}
+
+// isOnTrial reports whether an app has started instances of an unverified revision, and none of them is healthy.
+func (p *Planner) isOnTrial(g *argonv1.App) (started bool) {
+	for m := range p.st.InstancesOf(g.GetMeta().GetId()) {
+		if m.GetInstanceOf().GetRevision() != g.GetRevision() || !record.ToRun(m) {
+			continue
+		}
+		if record.Healthy(m) {
+			return false
+		}
+		started = started || record.Running(m)
+	}
+	return started && g.GetUnverified()
+}
+
+// isRecovering reports whether an instance is not healthy yet but has not failed either, as during a failover.
+func isRecovering(m *argonv1.Machine) bool {
+	s := m.GetStatus()
+	failed := s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetCrashes() > 0 ||
+		s.GetUnhealthy() && s.GetReason() != ""
+	return record.ToRun(m) && !record.Healthy(m) && !failed
 }
 
 // awaitsServer reports whether an instance has to be placed before it can run.

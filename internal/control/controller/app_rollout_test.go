@@ -175,3 +175,19 @@ func TestJobAndAppTakeTurnsWithVolume(t *testing.T) {
 	r.endlessTasks = false
 	expectUser("web-1")
 }
+
+func TestFailoverDuringUpdateKeepsTheHealthyRevision(t *testing.T) {
+	g := webApp()
+	g.Spec = specWith(t, `instances: 1 template {container {command: "good"}}`)
+	r := newAppCluster(t, g, "a", "b", "c")
+	r.Images.Get("i").Copies = append(r.Images.Get("i").Copies, &argonv1.ImageCopy{ServerId: "b", Ready: true})
+	r.settle()
+	r.expect("web-1@a")
+	r.unhealthy = "bad"
+	r.update(specWith(t, "instances: 1"), r.unhealthy)
+	r.set(func(g *argonv1.App) { g.Unverified = true })
+	r.settle()
+	r.Leases.Delete("a")
+	r.advance(time.Minute)
+	r.expectRunning("good", 1)
+}

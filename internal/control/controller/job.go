@@ -153,6 +153,9 @@ func (p *Planner) putApp(g, next *argonv1.App, severity argonv1.Severity, reason
 // startTask restarts a task, either for a new run of its job or after a failure. It returns the
 // reason if the task cannot be started.
 func (p *Planner) startTask(g *argonv1.App, m *argonv1.Machine) (problem string) {
+	if p.defersInstance() {
+		return ""
+	}
 	if m.GetAssignment().GetServerId() != "" {
 		return "" // wait until the task is unassigned
 	}

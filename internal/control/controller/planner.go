@@ -39,6 +39,8 @@ type Planner struct {
 	assumed assumptions
 	// scrubbing is true while a volume is being scrubbed. Other volumes wait in scrubQueue.
 	scrubbing bool
+	// instanceUpdates counts the instances of the current app that this pass has tried to create or update.
+	instanceUpdates int
 
 	// guard isolates the records from each other. It may be nil.
 	guard *quarantine.Guard

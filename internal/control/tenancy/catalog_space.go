@@ -90,6 +90,11 @@ func appBytes(st *catalog.State, g *argonv1.App) int {
 	for _, r := range g.GetHistory() { // A rollback can restore an earlier template.
 		size = max(size, recordBytes(g, r.GetSpec()))
 	}
+	for m := range st.InstancesOf(g.GetMeta().GetId()) { // A blocked update can outlast the history.
+		if m.GetInstanceOf().GetRevision() != g.GetRevision() {
+			size = max(size, recordBytes(m, m.GetSpec().GetContainer()))
+		}
+	}
 	instances, _ := instanceCounts(st, g.GetSpec())
 	return (1+len(g.GetHistory()))*size + int(instances)*(size+len(g.GetSpec().GetVolumes())*recordOverhead)
 }

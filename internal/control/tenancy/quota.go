@@ -116,17 +116,17 @@ func (u *Usage) addMachine(st *catalog.State, m *argonv1.Machine) {
 }
 
 func (u *Usage) addApp(st *catalog.State, g *argonv1.App, total, concurrent uint64) {
-	template := g.GetSpec().GetTemplate()
 	u.CPUs += peak(st, g, concurrent, func(s *argonv1.MachineSpec) uint64 { return uint64(max(1, s.GetCpus())) })
 	u.MemoryBytes += peak(st, g, concurrent, (*argonv1.MachineSpec).GetMemoryBytes)
-	u.IPs += total * bridgedNICs(st, template)
+	u.IPs += peak(st, g, total, func(s *argonv1.MachineSpec) uint64 { return bridgedNICs(st, s) })
 	u.addStorage(g.GetSubvolume().GetSizeBytes(), 1)
 	for _, s := range g.GetSubvolume().GetSnapshots() {
 		if s.GetBackupJobId() == "" {
 			u.addStorage(g.GetSubvolume().GetSizeBytes(), 1)
 		}
 	}
-	u.addStorage(template.GetContainer().GetWritableLayerBytes(), concurrent)
+	layer := func(s *argonv1.MachineSpec) uint64 { return s.GetContainer().GetWritableLayerBytes() }
+	u.addStorage(peak(st, g, concurrent, layer), 1)
 	for _, want := range apps.DistinctVolumes(g.GetSpec().GetVolumes()) {
 		for _, n := range instanceNumbers(st, g, total) {
 			v := catalog.NamedIn(&st.Volumes, st.Project(), apps.VolumeName(want, n))

@@ -143,10 +143,22 @@ func Reserves(st *catalog.State, g *argonv1.App, volume string) bool {
 	return slices.ContainsFunc(g.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool {
 		number, ok := instanceNumber(mount, volume)
 		if ok && g.GetSpec().GetEverywhere() {
-			return slices.ContainsFunc(Slots(st, g), func(s Slot) bool { return s.Number == number })
+			return slices.ContainsFunc(Slots(st, g), func(s Slot) bool { return s.Number == number }) ||
+				awaitsDrainedServer(st, g)
 		}
 		return ok && number <= cmp.Or(Count(g.GetSpec()), MaxInstances)
 	})
+}
+
+// awaitsDrainedServer reports whether an app that runs on every server will regain an instance when a drain
+// ends. Such an app also reserves all instance numbers. An evacuated server is not expected to return.
+func awaitsDrainedServer(st *catalog.State, g *argonv1.App) bool {
+	for s := range st.Servers.Values() {
+		if s.GetDrain() != nil && !s.GetDrain().GetEvacuate() && MatchesServer(st, g, s) {
+			return true
+		}
+	}
+	return false
 }
 
 // MatchesVolume reports whether a mount refers to the named volume for some instance number, even if

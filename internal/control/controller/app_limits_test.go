@@ -1,0 +1,62 @@
+package controller
+
+import (
+	"testing"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
+)
+
+// stoppedApp returns a cluster in which a stopped app has all of its instances.
+func stoppedApp(t *testing.T, fields string) *appCluster {
+	g := webApp()
+	g.Spec, g.Desired = specWith(t, fields), argonv1.DesiredState_DESIRED_STATE_STOPPED
+	r := newAppCluster(t, g, "a", "b")
+	r.settle()
+	return r
+}
+
+func TestLargeAppIsCreatedInBatches(t *testing.T) {
+	r := stoppedApp(t, "")
+	r.set(func(g *argonv1.App) { g.Spec.Instances = maxInstanceUpdates + 1 })
+	for _, want := range []int{maxInstanceUpdates, maxInstanceUpdates + 1} {
+		if r.advance(time.Millisecond); r.Machines.Len() != want {
+			t.Fatalf("%d instances, want %d", r.Machines.Len(), want)
+		}
+	}
+}
+
+func TestSurplusInstancesGainNothing(t *testing.T) {
+	r := stoppedApp(t, `instances: 1 volumes {name: "v" path: "/v" size_bytes: 16777216} depends_on {app: "absent"}`)
+	r.set(func(g *argonv1.App) { g.Desired, g.Spec.Instances, g.Spec.Volumes[0].SizeBytes = run, 0, 1<<30 })
+	r.settle()
+	if v := catalog.Named(&r.Volumes, "v"); v.GetDesiredSizeBytes() > v.GetSizeBytes() {
+		t.Errorf("the volume of a surplus instance grows: %v", v)
+	}
+	r.expect()
+}
+
+func TestOutdatedInstanceDoesNotStartWithFormerPrivileges(t *testing.T) {
+	r := stoppedApp(t, `instances: 1 template {container {capabilities: "SYS_PTRACE"}}`)
+	r.update(specWith(t, `instances: 1 volumes {name: "v" path: "/v" storage {store: "absent"}}`), "blocked")
+	r.set(func(g *argonv1.App) { g.Desired = run })
+	if r.settle(); record.ToRun(catalog.Named(&r.Machines, "web-1")) {
+		t.Error("the instance has started with its former capability")
+	}
+	r.update(specWith(t, "instances: 1"), "good")
+	r.settle()
+	r.expectRunning("good", 1)
+}
+
+func TestDrainKeepsTheVolumesOfAnAppOnEveryServer(t *testing.T) {
+	r := stoppedApp(t, `everywhere: true volumes {name: "v-{instance}" path: "/v"}`)
+	for evacuate, want := range map[bool]bool{false: true, true: false} {
+		r.Servers.Get("b").Drain = &argonv1.Drain{Evacuate: evacuate}
+		if got := apps.Reserves(r.State, r.Apps.Get("g"), "v-2"); got != want {
+			t.Errorf("evacuate = %v: the volume is reserved: %v", evacuate, got)
+		}
+	}
+}
