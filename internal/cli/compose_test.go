@@ -139,6 +139,7 @@ func TestComposeHandsOverPortsAndVolumes(t *testing.T) {
 	a.expect(fmt.Sprintf(ports, 9, 9), applyStdin, 1, "already published")
 	a.expect(fmt.Sprintf(ports, 9, 8), applyStdin, 0, "app p-a: change")
 	a.expect(fmt.Sprintf(ports, 9, 8), applyStdin, 0, "nothing to change")
+	a.expect("", "app rollback p-a --to 2 --no-wait", 1, "no such revision") // That revision had no port.
 
 	const project = "{name: v, volumes: {data: {}}, services: {%s}}"
 	const mounts = "image: app, volumes: [data:/a, data:/b]"
@@ -154,6 +155,9 @@ func TestComposeHandsOverPortsAndVolumes(t *testing.T) {
 	renamed := fmt.Sprintf(project, "www: {"+mounts+"}")
 	a.expect(renamed, applyStdin, 1, "no longer in the Compose file")
 	a.expect(renamed, applyStdin+" --prune --dry-run", 0, "app v-web: remove")
+	a.expect("", "firewall create guard --network v-default --to v-web-1 --deny", 0, "")
+	a.expect(renamed, applyStdin+" --prune", 1, "guard depends on it")
+	a.expect(renamed, "delete -f - --dry-run", 1, "guard depends on it")
 
 	const awaits = ", depends_on: {init: {condition: service_completed_successfully}}"
 	withJob := fmt.Sprintf(project, "init: {"+mounts+"}, web: {"+mounts+awaits+"}")

@@ -56,8 +56,8 @@ type API struct {
 	watchers peerlimit.Counter
 	// fileRequests counts the requests that read files from backups.
 	fileRequests peerlimit.Counter
-	// parsing holds each user's share of parseBudget that is in use.
-	parsing peerlimit.Counter
+	// requestMemory holds the part of each user's memoryBudget that is in use.
+	requestMemory peerlimit.Counter
 	// simulating is set while a what-if simulation runs.
 	simulating atomic.Bool
 }

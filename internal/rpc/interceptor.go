@@ -29,8 +29,8 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		}
 		if err == nil {
 			var cost int
-			cost, err = i.api.beginParsing(ctx, c)
-			defer i.api.parsing.Release(c.user, cost)
+			cost, err = i.api.reserveMemory(ctx, c)
+			defer i.api.requestMemory.Release(c.user, cost)
 		}
 		if err == nil {
 			ctx = pinRequest(ctx, c.request)
@@ -61,14 +61,14 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 		c := i.api.begin(ctx, conn.Spec().Procedure, nil)
 		if c.err = i.api.authorize(ctx, c.procedure); c.err == nil {
 			var cost int
-			defer func() { i.api.parsing.Release(c.user, cost) }()
+			defer func() { i.api.requestMemory.Release(c.user, cost) }()
 			checked := &checkedStream{conn, ctx, func(first any) (err error) {
 				c.request = first
 				if err := i.api.authorizeObject(ctx, c.procedure, first); err != nil {
 					return err
 				}
 				i.api.audit(ctx, c.opening())
-				cost, err = i.api.beginParsing(ctx, c)
+				cost, err = i.api.reserveMemory(ctx, c)
 				return err
 			}}
 			c.err = panics.Catch(func() error { return next(ctx, checked) })
@@ -92,13 +92,13 @@ func firstRequest(conn connect.StreamingHandlerConn) any {
 }
 
 // callOnBehalf implements apply.CallFunc.
-func (a *API) callOnBehalf(ctx context.Context, request proto.Message, run func(context.Context) error) error {
+func (a *API) callOnBehalf(ctx context.Context, request proto.Message, run func(context.Context) (any, error)) error {
 	c := a.begin(ctx, procedureFor(request), request)
 	if !takesProject(permissionOf(c.procedure)) {
 		ctx = ops.WithProject(ctx, "")
 	}
 	if c.err = a.authorize(ctx, c.procedure); c.err == nil {
-		c.err = run(ctx)
+		c.err = taskInterceptor{a}.unary(ctx, c.procedure, request, run)
 	}
 	a.audit(ctx, c)
 	return c.err

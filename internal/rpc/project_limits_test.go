@@ -1,8 +1,11 @@
 package rpc
 
 import (
+	"fmt"
 	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/encoding/protojson"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
@@ -33,16 +36,21 @@ func TestOversizedRecordCannotGrowButCanBeRemoved(t *testing.T) {
 	editor.ok("RemoveVolume", `{"name": "db"}`)
 }
 
-func TestConcurrentParsesAreLimited(t *testing.T) {
+func TestCallsInProgressAreLimited(t *testing.T) {
 	w := newTenants(t)
 	editor, files := w.member("editor", authz.Editor, "shop"), manifest("{kind: network, name: back}")
-	w.api.parsing.Acquire("editor", parseBudget, parseBudget)
+	w.api.requestMemory.Acquire("editor", memoryBudget-minCallCost, memoryBudget)
 	for _, method := range []string{"PlanApply", "Apply", "CreateMachine", "SetCloudInit", "ConvertMachineDefinition"} {
 		editor.fails("too many of your requests", method, "{}")
 	}
 	editor.ok("ListVolumes", "{}")
+	selector := &argonv1.ListResourcesRequest{Kind: "app", Selector: map[string]string{}}
+	for i := range 100 {
+		selector.Selector[fmt.Sprint(i)] = strings.Repeat("x", 4000)
+	}
+	editor.fails("too many of your requests", "WatchResources", `{"query": %s}`, protojson.Format(selector))
 	w.member("other", authz.Editor, "shop").ok("PlanApply", "%s", files)
-	w.api.parsing.Release("editor", minParseCost)
+	w.api.requestMemory.Release("editor", minDocumentCost)
 	for _, method := range []string{"PlanApply", "Apply", "PlanApply"} { // Each call must release its share.
 		editor.ok(method, "%s", files)
 	}

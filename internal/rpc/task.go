@@ -40,17 +40,31 @@ func (i taskInterceptor) observe(ctx context.Context, procedure string, handle f
 	return handle(ctx, call)
 }
 
+// unary runs a call that has one request and one response, as a task if the procedure is one.
+func (i taskInterceptor) unary(
+	ctx context.Context, procedure string, request any, run func(context.Context) (response any, _ error),
+) error {
+	if !i.observes(ctx, procedure) {
+		_, err := run(ctx)
+		return err
+	}
+	return i.observe(ctx, procedure, func(ctx context.Context, call taskops.Call) error {
+		call.Received(request)
+		response, err := run(ctx)
+		if err == nil {
+			call.Sent(response)
+		}
+		return err
+	})
+}
+
 func (i taskInterceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (res connect.AnyResponse, err error) {
-		if !i.observes(ctx, req.Spec().Procedure) {
-			return next(ctx, req)
-		}
-		err = i.observe(ctx, req.Spec().Procedure, func(ctx context.Context, call taskops.Call) (err error) {
-			call.Received(req.Any())
-			if res, err = next(ctx, req); err == nil {
-				call.Sent(res.Any())
+		err = i.unary(ctx, req.Spec().Procedure, req.Any(), func(ctx context.Context) (_ any, err error) {
+			if res, err = next(ctx, req); err != nil {
+				return nil, err
 			}
-			return err
+			return res.Any(), nil
 		})
 		return res, err
 	}

@@ -203,3 +203,17 @@ func TestTaskAccess(t *testing.T) {
 		t.Errorf("task = %v", task)
 	}
 }
+
+// The task of an apply ends before the updates that it has started, so each update needs its own task.
+func TestApplyRecordsItsUpdatesAsTasks(t *testing.T) {
+	w := newTenants(t)
+	shop := w.root.in("shop")
+	const app = "{kind: app, name: web, spec: {template: {container: {imageId: app, command: [%s]}}}}"
+	for _, command := range []string{"old", "new"} {
+		shop.ok("Apply", "%s", manifest(fmt.Sprintf(app, command)))
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	_, err := w.parts.Await(ctx, func(*catalog.State) bool { return shop.ok("ListTasks", "{}").has("Update app web") })
+	w.must(err)
+}

@@ -30,19 +30,23 @@ func (d *Document) isComposeService() bool {
 
 // explainComposeConflict corrects the advice for a port or a volume that belongs to a former service.
 // The service has usually been renamed, and another volume would start it without its data.
-func explainComposeConflict(st *catalog.State, orphans []ops.Resource, steps []Step, err error) error {
+func (p *State) explainComposeConflict(st *catalog.State, desired []*Document, steps []Step, err error) error {
 	var conflict *ops.Error
 	if !errors.As(err, &conflict) || conflict.Detail.GetReason() != ops.ReasonInUse {
 		return err
 	}
 	failed := slices.DeleteFunc(slices.Clone(steps), func(s Step) bool { return s.Name != conflict.Detail.GetName() })
-	for _, orphan := range orphans {
-		if blocksSteps(st, orphan, failed) {
-			return ops.Errorf(ops.ReasonInUse,
-				"%s needs a port or a volume of %s, which is no longer in the Compose file: "+
-					"apply with pruning or remove that app first; both keep its volumes",
-				resource(catalog.KindApp, conflict.Detail.GetName()), orphan)
+	for _, orphan := range p.composeOrphans(desired) {
+		if !blocksSteps(st, orphan, failed) {
+			continue
 		}
+		advice := "apply with pruning or remove that app first; both keep its volumes"
+		project := map[string]string{ComposeProjectLabel: p.meta[orphan].GetLabels()[ComposeProjectLabel]}
+		if reason := newPruner(p, desired, removalScope{selector: project}).reasonToKeep(orphan); reason != "" {
+			advice = "that app cannot be pruned, because " + reason
+		}
+		return ops.Errorf(ops.ReasonInUse, "%s needs a port or a volume of %s, which is no longer in the Compose file: %s",
+			resource(catalog.KindApp, conflict.Detail.GetName()), orphan, advice)
 	}
 	return err
 }

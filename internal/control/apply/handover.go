@@ -123,6 +123,9 @@ func (c Service) handOver(ctx context.Context, now *State, steps []Step) error {
 			return err
 		}
 		steps[i].revision = res.GetApp().GetApp().GetMeta().GetRevision()
+		if revision := res.GetApp().GetApp().GetRevision(); revision != g.GetRevision() {
+			steps[i].interim = revision
+		}
 		if err := c.awaitPortRelease(ctx, g, steps); err != nil {
 			return fmt.Errorf("wait for %s to release its ports: %w", s.Resource, err)
 		}
@@ -146,4 +149,19 @@ func (c Service) awaitPortRelease(ctx context.Context, g *argonv1.App, steps []S
 		return true
 	})
 	return err
+}
+
+// forgetInterim removes the revision that handOver created from an app's history, because a rollback to that
+// revision would leave the app without its ports.
+func (c Service) forgetInterim(ctx context.Context, s Step) error {
+	if s.interim == 0 {
+		return nil
+	}
+	return c.Parts.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		if g := proto.CloneOf(catalog.NamedIn(&st.Apps, st.Project(), s.Name)); g != nil {
+			g.History = slices.DeleteFunc(g.History, func(r *argonv1.AppRevision) bool { return r.GetRevision() == s.interim })
+			txn.Put(g)
+		}
+		return nil
+	})
 }

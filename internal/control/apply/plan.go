@@ -34,6 +34,8 @@ type Step struct {
 	needsPull bool
 	// volumesBefore are an app's volumes before the change.
 	volumesBefore []*argonv1.AppVolume
+	// interim is the app revision that handOver has created, or 0.
+	interim uint32
 }
 
 func (s Step) String() string {

@@ -66,6 +66,9 @@ func (p *State) planPrune(desired []*Document, scope removalScope) (removals []*
 				continue
 			}
 			if reason := pruner.reasonToKeep(key); reason != "" {
+				if scope.delete && p.running[key] && pruner.exemption(key) == "" {
+					return nil, nil, ops.Errorf(ops.ReasonInUse, "cannot delete %s, because %s", key, reason)
+				}
 				warnings = append(warnings, fmt.Sprintf("%s is kept, because %s", key, reason))
 				continue
 			}

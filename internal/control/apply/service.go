@@ -31,7 +31,7 @@ import (
 
 // CallFunc authorizes, runs and audits an operation as if the client had called the RPC that takes
 // the given request. It passes run the context that the RPC would have.
-type CallFunc func(ctx context.Context, request proto.Message, run func(context.Context) error) error
+type CallFunc func(ctx context.Context, request proto.Message, run func(context.Context) (response any, _ error)) error
 
 // Service implements the operations of ResourceService. It is safe for concurrent use.
 type Service struct {
@@ -89,9 +89,9 @@ func query[Req, Res proto.Message](ctx context.Context, op func(context.Context,
 // directly. It passes a copy of the request, because the operation may modify its argument.
 func mutate[Req, Res proto.Message](ctx context.Context, c Service, op func(context.Context, Req) (Res, error), req Req) (Res, error) {
 	var res Res
-	err := c.call(ctx, req, func(ctx context.Context) (err error) {
+	err := c.call(ctx, req, func(ctx context.Context) (_ any, err error) {
 		res, err = op(ctx, proto.CloneOf(req))
-		return err
+		return res, err
 	})
 	return res, err
 }
@@ -170,7 +170,7 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 	}
 	st := assumeHandovers(removeBlockers(c.Parts.CachedState(ctx), steps, removals), steps)
 	if err := c.dryRun(ctx, st, now, steps); err != nil {
-		return nil, explainComposeConflict(st, now.composeOrphans(desired), steps, err)
+		return nil, now.explainComposeConflict(st, desired, steps, err)
 	}
 	res := &argonv1.PlanApplyResponse{Warnings: slices.Concat(stale, unnamed, now.ignoredFields(desired))}
 	for _, d := range desired {
@@ -279,6 +279,9 @@ func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream op
 			}
 			report := &argonv1.ApplyResponse{Resource: s.ref(), Finished: true}
 			failed := kindNamed(s.Kind).write(now.pin(ctx, s), c, s, report)
+			if failed == nil {
+				failed = c.forgetInterim(now.pin(ctx, s), s)
+			}
 			if err := cmp.Or(failed, stream.Send(report)); err != nil {
 				return err
 			}

@@ -1,0 +1,49 @@
+package rpc
+
+import (
+	"context"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/control/ops"
+)
+
+// Each user has a budget for the estimated memory, in bytes, of the calls in progress on a server (C2). Open
+// streams count too.
+const (
+	memoryBudget = 256 << 20
+	// minCallCost allows for a call's buffers, and minDocumentCost for the YAML aliases in a small document.
+	minCallCost, minDocumentCost = memoryBudget / 256, memoryBudget / 64
+	// maxCallCost is about the most that the limits of packages protolimit and parselimit allow.
+	maxCallCost = memoryBudget / 4
+	// These are the factors by which a message grows when it is decoded, and a document when it is parsed.
+	messageExpansion, documentExpansion = 16, 256
+)
+
+// callCost estimates the memory of a call from its first request. Imports also have their own limit; see
+// Parts.BeginImport.
+func callCost(request proto.Message) int {
+	cost := max(proto.Size(request)*messageExpansion, minCallCost)
+	switch request.(type) {
+	case *argonv1.PlanApplyRequest, *argonv1.ApplyRequest, *argonv1.PruneRequest, *argonv1.ConvertComposeRequest,
+		*argonv1.CreateMachineRequest, *argonv1.CreateMachineFromUrlRequest, *argonv1.SetMachineRequest,
+		*argonv1.SetCloudInitRequest, *argonv1.ConvertMachineDefinitionRequest:
+		cost = max(proto.Size(request)*documentExpansion, minDocumentCost)
+	}
+	return min(cost, maxCallCost)
+}
+
+// reserveMemory charges a call to its user's budget, and returns the amount to release when the call ends.
+// Cluster admins have no limit. Servers and anonymous callers have limits of their own.
+func (a *API) reserveMemory(ctx context.Context, c auditedCall) (cost int, err error) {
+	p := a.local.Parts()
+	if p == nil || c.user == "" || ops.CallerFrom(ctx).Kind == ops.Server || ops.IsClusterAdmin(ctx, p.CachedState(ctx)) {
+		return 0, nil
+	}
+	cost = callCost(c.request.(proto.Message))
+	if !a.requestMemory.Acquire(c.user, cost, memoryBudget) {
+		return 0, ops.Errorf(ops.ReasonTooMany, "too many of your requests are in progress on this server: try again")
+	}
+	return cost, nil
+}
