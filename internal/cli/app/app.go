@@ -300,6 +300,22 @@ type appWait struct {
 	lastProgress     string
 	// failingSince is when an instance was first seen in the failed state.
 	failingSince time.Time
+	// readySince is the time at which the app last reached its desired state, or zero if it is not in that state.
+	readySince time.Time
+}
+
+// isStable reports whether the app is in its desired state. If an instance has crashed recently, that state must
+// have lasted for some time, because an instance in a crash loop is briefly healthy after each start.
+func (w *appWait) isStable(v *argonv1.AppView, now time.Time) bool {
+	if v.GetApp().GetUpdating() || !AtDesiredState(v) {
+		w.readySince = time.Time{}
+		return false
+	}
+	w.readySince = cmp.Or(w.readySince, now)
+	crashed := slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool {
+		return record.Running(m.GetMachine()) && m.GetMachine().GetStatus().GetCrashes() > 0
+	})
+	return !crashed || now.Sub(w.readySince) >= apps.MinHealthyTime
 }
 
 // check reports whether the wait is over. It returns an error if the app will not reach its desired
@@ -312,7 +328,7 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 			return false, fmt.Errorf("%s %s: update failed, rolling back: %s (see `argon app logs %s`)", noun, w.name, r.GetFailure(), w.name)
 		}
 	}
-	if w.flags.NoWait || !g.GetUpdating() && AtDesiredState(v) {
+	if w.flags.NoWait || w.isStable(v, now) {
 		if v.GetFailed() > 0 && g.GetRunEnded() != nil {
 			return false, fmt.Errorf("%s %s: %d of %d tasks have failed (see `argon app show %s`)", noun, w.name, v.GetFailed(), v.GetDesired(), w.name)
 		}

@@ -3,6 +3,7 @@ package app
 import (
 	"slices"
 	"testing"
+	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/output"
@@ -20,5 +21,18 @@ func TestListShowsInstanceProblems(t *testing.T) {
 		if got := column.Value(v).Text; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
+	}
+}
+
+func TestWaitOutlastsACrashLoop(t *testing.T) {
+	status := &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "s", Crashes: 2}
+	m := &argonv1.Machine{Status: status, Assignment: &argonv1.Assignment{ServerId: "s"}}
+	v := &argonv1.AppView{
+		App:     &argonv1.App{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+		Desired: 1, Healthy: 1, Instances: []*argonv1.MachineView{{Machine: m}},
+	}
+	w, now := &appWait{}, time.Now()
+	if early, late := w.isStable(v, now), w.isStable(v, now.Add(time.Minute)); early || !late {
+		t.Errorf("stable just after a restart: %v; a minute later: %v", early, late)
 	}
 }

@@ -129,8 +129,8 @@ Servers renew automatically. Remote administrators run ` + "`argon client renew`
 Revoke clients that will not renew with ` + "`argon client rm`" + `.
 ` + "`argon cluster show`" + ` shows the progress.
 
-The rotation does not wait for users of passwords, OIDC or API tokens. They must
-run ` + "`argon login`" + ` again to trust the new CA.`,
+The rotation does not wait for users of passwords, OIDC or API tokens. Their
+CLI learns the new CA from a certificate that the old CA has signed.`,
 		Example: "  argon cluster rotate-ca\n  argon cluster show",
 		Args:    command.NoArgs,
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -138,7 +138,6 @@ run ` + "`argon login`" + ` again to trust the new CA.`,
 				return err
 			}
 			fmt.Fprintln(sess.Out, "CA rotation started; `argon cluster show` shows the progress")
-			fmt.Fprintln(sess.Out, "users and scripts that ran `argon login` must run it again to trust the new CA")
 			return nil
 		}),
 	}

@@ -172,6 +172,11 @@ func machineWaits(l *placement.Ledger, s *argonv1.Server, m *argonv1.Machine) st
 	if _, err := machines.Place(l, m); err != nil {
 		return "cannot move: " + err.Error()
 	}
+	for other := range l.State().InstancesOf(m.GetInstanceOf().GetAppId()) {
+		if record.Healthy(m) && record.ToRun(other) && !record.Healthy(other) {
+			return "is queued to move, and waits for instance " + other.GetMeta().GetName() + " to become healthy"
+		}
+	}
 	return "is queued to move"
 }
 

@@ -65,6 +65,9 @@ func Warnings(st *catalog.State) []Warning {
 	for _, m := range ops.SortByName(st.Machines.Values()) {
 		w = append(w, withProject(m, workloadWarnings(st, m))...)
 	}
+	for _, g := range ops.SortByName(st.Apps.Values()) {
+		w = append(w, withProject(g, appWarnings(g))...)
+	}
 	for _, s := range servers {
 		w = append(w, missingFeatureWarnings(s)...)
 	}
@@ -169,4 +172,13 @@ func missingFeatureWarnings(s *argonv1.Server) (w []Warning) {
 		w = append(w, About("no-outbound-access", s, record.Hintf("machines on server %s have no outbound network access: loopback cannot be blocked for them: %s", name, why)))
 	}
 	return w
+}
+
+// appWarnings reports an update that has failed and was not rolled back, which may have left the app down.
+func appWarnings(g *argonv1.App) []Warning {
+	if !g.GetUpdatePaused() {
+		return nil
+	}
+	hint := record.Hintf("%s %s: %s", record.AppNoun(g), g.GetMeta().GetName(), g.GetProblem())
+	return []Warning{About("app-update-paused", g, hint)}
 }

@@ -1,0 +1,18 @@
+package apiview
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+func TestPausedUpdateIsAWarning(t *testing.T) {
+	st := catalog.NewState()
+	st.Apps.Put("A", &argonv1.App{Meta: &argonv1.Meta{Id: "A", Name: "db"}, UpdatePaused: true, Problem: "update paused"})
+	if got := fmt.Sprint(Warnings(st)); !strings.Contains(got, "app db: update paused") {
+		t.Errorf("the warnings %s omit the app", got)
+	}
+}
