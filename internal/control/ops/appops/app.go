@@ -138,7 +138,7 @@ func applySpec(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec, now *ti
 			ops.Resource{Kind: "app", Name: g.GetMeta().GetName()})
 	}
 	// Scaling an app must not roll out a version of a secret from which the app was rolled back.
-	if unchanged := withSecretVersions(st, g.GetSpec(), old); apps.SameInstances(old, unchanged) {
+	if unchanged := withSecretVersions(st, g.GetSpec(), spec); apps.SameInstances(old, unchanged) {
 		g.Spec = unchanged
 	}
 	startUpdate(g, old, now)
