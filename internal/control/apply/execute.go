@@ -78,6 +78,9 @@ func writeApp(ctx context.Context, c Service, s Step, report *argonv1.ApplyRespo
 		report.Warnings = append(report.Warnings, res.GetWarnings()...)
 		return err
 	}
+	for _, use := range as.GetSpec().GetTemplate().GetContainer().GetSecrets() {
+		use.Version = 0 // A file means the latest version, even if the app was rolled back from that version.
+	}
 	res, err := mutate(ctx, c, c.Apps.SetApp, &argonv1.SetAppRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision})
 	report.Warnings = append(report.Warnings, res.GetWarnings()...)
 	if err == nil && s.isComposeService() && as.GetSpec().GetJob().GetSchedule() == "" { // as "docker compose up" does
