@@ -3,13 +3,9 @@ package app
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -26,7 +22,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/secret"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/cli/watch"
 	"github.com/argon-cluster/argon/internal/cli/workload"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
@@ -247,171 +242,6 @@ func Remove(ctx context.Context, sess *session.Session, c *client.Client, name s
 		}
 		return err
 	})
-}
-
-// awaitApp waits until all of an app's instances are in the desired state and then prints the app.
-func awaitApp(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, f output.Format) error {
-	return awaitRevision(ctx, sess, c, name, 0, wait, f)
-}
-
-// awaitRevision is like awaitApp, but also returns an error if the app's update to the given
-// revision or a later one has already failed.
-func awaitRevision(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait, f output.Format) error {
-	v, err := Follow(ctx, sess, c, name, revision, wait)
-	if err != nil {
-		return err
-	}
-	return output.PrintOne(sess.Out, f, v, appColumns)
-}
-
-// Follow watches an app until it reaches its desired state, fails, or the wait times out.
-func Follow(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait) (*argonv1.AppView, error) {
-	p := sess.StartProgress("waiting for " + name)
-	w := &appWait{name: name, revision: revision, flags: wait, started: time.Now(), changed: time.Now()}
-	var v *argonv1.AppView
-	err := watch.Until(ctx, c.Apps.WatchApp, &argonv1.WatchAppRequest{Name: name}, func(res *argonv1.WatchAppResponse) (bool, error) {
-		v = res.GetApp()
-		p.Set(progressLine(v))
-		return w.check(v, time.Now())
-	})
-	p.Stop()
-	return v, err
-}
-
-// AwaitUpdates waits for the updates of apps to the given revisions, and returns all of their failures.
-func AwaitUpdates(
-	ctx context.Context, sess *session.Session, c *client.Client, revisions map[string]uint32, wait cliflag.Wait,
-) error {
-	var failures []error
-	for _, name := range slices.Sorted(maps.Keys(revisions)) {
-		_, err := Follow(ctx, sess, c, name, revisions[name], wait)
-		failures = append(failures, err)
-	}
-	return errors.Join(failures...)
-}
-
-// appWait holds the state of a command that waits for an app.
-type appWait struct {
-	name string
-	// revision is the first revision whose failure is an error. 0 stands for the first revision seen.
-	revision         uint32
-	flags            cliflag.Wait
-	started, changed time.Time
-	lastProgress     string
-	// failingSince is when an instance was first seen in the failed state.
-	failingSince time.Time
-	// readySince is the time at which the app last reached its desired state, or zero if it is not in that state.
-	readySince time.Time
-}
-
-// isStable reports whether the app is in its desired state. If an instance has crashed recently, that state must
-// have lasted for some time, because an instance in a crash loop is briefly healthy after each start.
-func (w *appWait) isStable(v *argonv1.AppView, now time.Time) bool {
-	if v.GetApp().GetUpdating() || !AtDesiredState(v) {
-		w.readySince = time.Time{}
-		return false
-	}
-	w.readySince = cmp.Or(w.readySince, now)
-	crashed := slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool {
-		return record.Running(m.GetMachine()) && m.GetMachine().GetStatus().GetCrashes() > 0
-	})
-	return !crashed || now.Sub(w.readySince) >= apps.MinHealthyTime
-}
-
-// check reports whether the wait is over. It returns an error if the app will not reach its desired
-// state.
-func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
-	g, noun := v.GetApp(), record.AppNoun(v.GetApp())
-	w.revision = cmp.Or(w.revision, g.GetRevision())
-	for _, r := range g.GetHistory() {
-		if r.GetFailure() != "" && r.GetRevision() >= w.revision {
-			return false, fmt.Errorf("%s %s: update failed, rolling back: %s (see `argon app logs %s`)", noun, w.name, r.GetFailure(), w.name)
-		}
-	}
-	if w.flags.NoWait || w.isStable(v, now) {
-		if v.GetFailed() > 0 && g.GetRunEnded() != nil {
-			return false, fmt.Errorf("%s %s: %d of %d tasks have failed (see `argon app show %s`)", noun, w.name, v.GetFailed(), v.GetDesired(), w.name)
-		}
-		return true, nil
-	}
-	if g.GetUpdatePaused() && (w.flags.Timeout == 0 || w.failedPermanently(v, now)) {
-		return false, fmt.Errorf("%s %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[2]s`; to go back, run `argon app rollback %[2]s`)", noun, w.name, g.GetProblem())
-	}
-	if looks := progressLine(v); looks != w.lastProgress {
-		w.lastProgress, w.changed = looks, now
-	}
-	why := apps.Blocker(g)
-	for _, m := range v.GetInstances() {
-		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" {
-			why = describeInstance(m.GetMachine())
-		} else if why == "" && s.GetUnhealthy() {
-			why = fmt.Sprintf("instance %d is failing its health check: see `argon app logs %s`", m.GetMachine().GetInstanceOf().GetNumber(), w.name)
-		}
-	}
-	if !w.failedPermanently(v, now) {
-		stall := workload.StallTimeout
-		if g.GetUpdating() { // the controller decides when an update has failed
-			stall += apps.UpdateDeadline(g.GetSpec())
-		}
-		switch {
-		case w.flags.Timeout > 0 && now.Sub(w.started) >= w.flags.Timeout:
-			return false, fmt.Errorf("%s %s: %d of %d instances running after %v: %s", noun, w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout, cmp.Or(why, "see `argon app show "+w.name+"`"))
-		case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
-			return false, fmt.Errorf("%s %s: %d of %d instances running, with no progress for %v: %s", noun, w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
-		}
-		return false, nil
-	}
-	return false, fmt.Errorf("%s %s: %s (see `argon app logs %s`)", noun, w.name, why, w.name)
-}
-
-// failedPermanently reports whether an instance has been failing long enough for the failure to
-// count as permanent.
-func (w *appWait) failedPermanently(v *argonv1.AppView, now time.Time) bool {
-	for _, m := range v.GetInstances() {
-		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED && (!v.GetApp().GetUpdating() || v.GetApp().GetUpdatePaused()) {
-			if w.failingSince.IsZero() {
-				w.failingSince = now
-			}
-			return now.Sub(w.failingSince) >= workload.FailureTimeout
-		}
-	}
-	return false // No instance has failed right now. Keep w.failingSince, because a retry may fail again.
-}
-
-func AtDesiredState(v *argonv1.AppView) bool {
-	g := v.GetApp()
-	if job := g.GetSpec().GetJob(); job != nil && g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
-		return g.GetRunEnded() != nil || job.GetSchedule() != ""
-	}
-	if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
-		return v.GetHealthy() == v.GetDesired() && len(v.GetInstances()) == int(v.GetDesired())
-	}
-	for _, m := range v.GetInstances() {
-		if m.GetMachine().GetAssignment().GetServerId() != "" {
-			return false
-		}
-	}
-	return true
-}
-
-func progressLine(v *argonv1.AppView) string {
-	line := fmt.Sprintf("%s %s: %d of %d instances running", record.AppNoun(v.GetApp()), v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
-	if v.GetApp().GetSpec().GetJob() != nil {
-		line = fmt.Sprintf("app %s: %d of %d tasks done, %d running, %d failed", v.GetApp().GetMeta().GetName(), v.GetDone(), v.GetDesired(), v.GetHealthy(), v.GetFailed())
-	}
-	if v.GetApp().GetUpdating() {
-		old := 0
-		for _, m := range v.GetInstances() {
-			if m.GetMachine().GetInstanceOf().GetRevision() != v.GetApp().GetRevision() {
-				old++
-			}
-		}
-		line += fmt.Sprintf(", %d to be replaced", old)
-	}
-	if p := apps.Blocker(v.GetApp()); p != "" {
-		line += " (" + p + ")"
-	}
-	return line
 }
 
 var appColumns = []output.Column[*argonv1.AppView]{

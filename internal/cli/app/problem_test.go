@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/output"
 )
@@ -34,5 +36,9 @@ func TestWaitOutlastsACrashLoop(t *testing.T) {
 	w, now := &appWait{}, time.Now()
 	if early, late := w.isStable(v, now), w.isStable(v, now.Add(time.Minute)); early || !late {
 		t.Errorf("stable just after a restart: %v; a minute later: %v", early, late)
+	}
+	w, status.Crashes, status.Since = &appWait{deployment: true}, 0, timestamppb.New(now)
+	if early, late := w.isStable(v, now), w.isStable(v, now.Add(time.Minute)); early || !late {
+		t.Errorf("stable just after the first start: %v; a minute later: %v", early, late)
 	}
 }

@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -155,37 +156,45 @@ func awaitedRevisions(
 	return revisions, nil
 }
 
-// awaitAll waits for all apps and machines whose desired state is running.
+// awaitAll waits for all apps and machines whose desired state is running, and reports every failure.
 func awaitAll(
 	ctx context.Context, sess *session.Session, c *client.Client,
 	plan *argonv1.PlanApplyResponse, revisions map[string]uint32, wait cliflag.Wait,
-) error {
+) (failure error) {
 	steps := plan.GetSteps()
 	for _, d := range plan.GetResources() {
-		switch d.GetKind() {
-		case "app":
-			v, err := app.Follow(ctx, sess, c, d.GetName(), revisions[d.GetName()], wait)
-			if i := slices.IndexFunc(steps, func(s *argonv1.ApplyStep) bool { return title(s.GetResource()) == title(d) }); err == nil && i >= 0 {
+		switch name := d.GetName(); {
+		case d.GetKind() == "machine":
+			failure = sess.LastError(failure, awaitMachine(ctx, sess, c, name, wait))
+		case d.GetKind() != "app":
+		case failure != nil && awaitsDependency(ctx, c, name): // The dependency may be the failed app.
+		default:
+			v, err := app.FollowDeployment(ctx, sess, c, name, revisions[name], wait)
+			i := slices.IndexFunc(steps, func(s *argonv1.ApplyStep) bool { return title(s.GetResource()) == title(d) })
+			if err == nil && i >= 0 {
 				err = app.AwaitVolumeGrowth(ctx, c, steps[i].GetPreviousVolumes(), v)
 			}
-			if err != nil {
-				return err
-			}
-		case "machine":
-			now, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: d.GetName()})
-			if err != nil {
-				return err
-			}
-			if now.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
-				continue
-			}
-			line := sess.StartProgress(title(d))
-			_, err = machine.Follow(ctx, c, d.GetName(), wait, machine.UntilRunning(), line.Set)
-			line.Stop()
-			if err != nil {
-				return err
-			}
+			failure = sess.LastError(failure, err)
+		}
+		if ctx.Err() != nil {
+			return cmp.Or(failure, ctx.Err())
 		}
 	}
-	return nil
+	return failure
+}
+
+func awaitsDependency(ctx context.Context, c *client.Client, name string) bool {
+	res, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: name})
+	return err == nil && res.GetApp().GetApp().GetWaitingFor() != ""
+}
+
+func awaitMachine(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait) error {
+	res, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: name})
+	if err != nil || res.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		return err
+	}
+	line := sess.StartProgress("machine " + name)
+	defer line.Stop()
+	_, err = machine.Follow(ctx, c, name, wait, machine.UntilRunning(), line.Set)
+	return err
 }

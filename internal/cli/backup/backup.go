@@ -61,14 +61,14 @@ With -o json, the output is the job, or a list if there are several subjects.`,
 				jobs = append(jobs, res.GetJob())
 			}
 		}
-		err := lastError(sess, failures...)
+		err := sess.LastError(failures...)
 		switch {
 		case len(jobs) == 0:
 			return err
 		case len(args) == 1:
 			return follow.one(ctx, c, jobs[0])
 		}
-		return lastError(sess, err, follow.all(ctx, c, jobs))
+		return sess.LastError(err, follow.all(ctx, c, jobs))
 	})
 	return cmd
 }

@@ -87,9 +87,9 @@ func (f *follower) follow(ctx context.Context, c *client.Client, jobs []job) (la
 	for i := range jobs {
 		var err error
 		if jobs[i], err = f.await(ctx, c, jobs[i]); err != nil {
-			return lastError(f.sess, last, f.detached(err, jobs[i:]))
+			return f.sess.LastError(last, f.detached(err, jobs[i:]))
 		}
-		last = lastError(f.sess, last, f.report(jobs[i]), failure(jobs[i]))
+		last = f.sess.LastError(last, f.report(jobs[i]), failure(jobs[i]))
 	}
 	return last
 }
@@ -186,15 +186,4 @@ func failure(j job) error {
 		return fmt.Errorf("%s failed for some subjects: see `argon backup job show %s`", title(j), j.GetMeta().GetName())
 	}
 	return nil
-}
-
-// lastError returns the last error that is not nil, and prints the earlier ones without repetitions.
-func lastError(sess *session.Session, errs ...error) (last error) {
-	for _, err := range errs {
-		if err != nil && last != nil && err.Error() != last.Error() {
-			sess.PrintError(last)
-		}
-		last = cmp.Or(err, last)
-	}
-	return last
 }

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -64,4 +65,15 @@ func (s *Session) Warn(warnings []string) {
 	for _, w := range warnings {
 		fmt.Fprintln(s.Err, "warning: "+w)
 	}
+}
+
+// LastError returns the last error that is not nil, and prints the earlier ones without repetitions.
+func (s *Session) LastError(errs ...error) (last error) {
+	for _, err := range errs {
+		if err != nil && last != nil && err.Error() != last.Error() {
+			s.PrintError(last)
+		}
+		last = cmp.Or(err, last)
+	}
+	return last
 }
