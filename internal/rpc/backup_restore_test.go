@@ -481,9 +481,8 @@ func TestRestoreCoversRulesOfOtherMachines(t *testing.T) {
 
 	address := w.machineNamed("db").GetSpec().GetNetworks()[0].GetAddresses()[0]
 	w.addRule(shop, "by-address", "default", "DENY", fmt.Sprintf(`, "egress": true, "to": [{"subnet": %q}]`, address))
-	name := shop.ok("RestoreBackup", `{"name": "machine/db", "newName": "copy"}`).get("name")
-	w.runJobs("")
-	if job := shop.ok("GetBackupJob", `{"name": %q}`, name); !job.has("by-address may not match") {
-		t.Errorf("got %s, want a warning about the rule", job)
+	w.run(shop, "RestoreBackup", `{"name": "machine/db", "newName": "copy"}`)
+	if rule := shop.ok("GetFirewallRule", `{"name": "by-address"}`); !rule.has(w.machineNamed("copy").GetMeta().GetId()) {
+		t.Errorf("got %s, want a rule that covers the copy", rule)
 	}
 }

@@ -118,13 +118,14 @@ func (p *plan) instances(st *catalog.State, g *argonv1.App) (list []*argonv1.Mac
 	}
 	for _, slot := range slots {
 		name := apps.Name(g, slot.Number)
-		meta := &argonv1.Meta{Id: record.PendingInstance(p.workloadID, name), Labels: g.GetMeta().GetLabels()}
+		pending := apps.PendingID(p.workloadID, g.GetMeta().GetName(), slot.Number)
+		meta := &argonv1.Meta{Id: pending, Labels: g.GetMeta().GetLabels()}
 		if m := catalog.Named(&st.Machines, name); m.GetInstanceOf().GetAppId() == p.workloadID {
 			meta.Id = m.GetMeta().GetId()
 		}
-		savedName := apps.Name(p.definition.GetApp(), slot.Number)
-		successors[record.PendingInstance(p.definition.GetApp().GetMeta().GetId(), savedName)] = meta.GetId()
-		if id := savedIDs[savedName]; id != "" {
+		saved := p.definition.GetApp()
+		successors[apps.PendingID(saved.GetMeta().GetId(), saved.GetMeta().GetName(), slot.Number)] = meta.GetId()
+		if id := savedIDs[apps.Name(saved, slot.Number)]; id != "" {
 			successors[id] = meta.GetId()
 		}
 		list = append(list, &argonv1.Machine{Meta: meta, Spec: g.GetSpec().GetTemplate()})
@@ -140,11 +141,11 @@ func (p *plan) firewall(st *catalog.State, restored []*argonv1.Machine, successo
 	st, _ = p.txn.Preview(st)
 	spec := restored[0].GetSpec()
 	for _, id := range record.NetworksOf(spec) {
+		p.succeedAddresses(st, id, restored, successors)
 		if err := successors.InheritRules(st, p.txn, id, !p.isCopy() || p.savedNetwork(id) == nil); err != nil {
 			return err
 		}
 		p.noteStaleRules(st, id, successors)
-		p.noteAddressRules(st, id, restored)
 	}
 	for _, from := range p.definition.GetNetworks() {
 		key := ops.Resource{Kind: catalog.KindNetwork, Name: from.GetMeta().GetId()}
@@ -180,26 +181,42 @@ func (p *plan) noteStaleRules(st *catalog.State, networkID string, successors ne
 	}
 }
 
-// noteAddressRules reports the deny rules for a part of a network that the restored workload may have left.
-// A backup has the addresses of only the first instance.
-func (p *plan) noteAddressRules(st *catalog.State, networkID string, restored []*argonv1.Machine) {
+// succeedAddresses makes a restored workload the successor of the denied parts of a network that it has left.
+// A backup has the addresses of only the first instance, and the rules of a bridged network accept only
+// addresses. Those cases get a note.
+func (p *plan) succeedAddresses(
+	st *catalog.State, networkID string, restored []*argonv1.Machine, successors networkops.Successors,
+) {
 	if p.old.App != nil { // The instances keep their addresses.
 		return
 	}
-	escapes := func(denied netip.Prefix) bool {
-		partial := slices.ContainsFunc(record.Subnets(st.Networks.Get(networkID)), func(subnet netip.Prefix) bool {
-			return subnet.Overlaps(denied) && subnet.Bits() < denied.Bits()
-		})
-		matched := hasAddressIn(p.definition.GetMachine(), denied) || hasAddressIn(p.old.Machine, denied)
-		return partial && (matched || len(restored) > 1) && !hasAddressIn(restored[0], denied)
-	}
+	n := st.Networks.Get(networkID)
+	bridged := n.GetSpec().GetBridged() != nil
 	for rule := range st.RulesFor(networkID) {
-		subnets := record.PeerSubnets(record.Peers(rule.GetSpec()))
-		if st.Owns(rule) && record.Denies(rule.GetSpec()) && slices.ContainsFunc(subnets, escapes) {
-			p.notef("firewall rule %s may not match the workload's new addresses: check the rule",
-				rule.GetMeta().GetName())
+		if !st.Owns(rule) || !record.Denies(rule.GetSpec()) {
+			continue
+		}
+		for _, denied := range record.PeerSubnets(record.Peers(rule.GetSpec())) {
+			if !isPartOf(n, denied) || hasAddressIn(restored[0], denied) {
+				continue
+			}
+			matched := hasAddressIn(p.definition.GetMachine(), denied) || hasAddressIn(p.old.Machine, denied)
+			if matched && !bridged {
+				successors[denied.String()] = restored[0].GetMeta().GetId()
+			}
+			if matched && bridged || len(restored) > 1 {
+				p.notef("firewall rule %s may not match the workload's new addresses: check its subnet %v",
+					rule.GetMeta().GetName(), denied)
+			}
 		}
 	}
+}
+
+// isPartOf reports whether a prefix covers some, but not all, of one of a network's subnets.
+func isPartOf(n *argonv1.Network, prefix netip.Prefix) bool {
+	return slices.ContainsFunc(record.Subnets(n), func(subnet netip.Prefix) bool {
+		return subnet.Overlaps(prefix) && subnet.Bits() < prefix.Bits()
+	})
 }
 
 func hasAddressIn(m *argonv1.Machine, subnet netip.Prefix) bool {

@@ -350,7 +350,7 @@ func (p *plan) app(st *catalog.State) (err error) {
 	return p.firewall(st, instances, successors)
 }
 
-// mountName returns the name or pattern by which a restored app mounts a saved volume.
+// mountName returns the name under which a saved volume is restored. The name can contain {instance}.
 func (p *plan) mountName(st *catalog.State, name string) string {
 	for _, saved := range p.definition.GetVolumes() {
 		if saved.GetMeta().GetName() == name {

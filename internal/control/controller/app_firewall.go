@@ -8,29 +8,27 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // rulesAwaiting returns updated copies of the firewall rules that name a new instance as pending. They
 // must be committed with the instance, so that the instance never runs without them.
 func rulesAwaiting(st *catalog.State, m *argonv1.Machine) []proto.Message {
-	pending := []string{pendingID(m)}
-	if of := m.GetInstanceOf(); of.GetNumber() == 1 { // The app may have been a singleton, whose instance has its name.
-		pending = append(pending, record.PendingInstance(of.GetAppId(), of.GetApp()))
-	}
-	return replacePeer(st, m, pending, m.GetMeta().GetId())
+	return replacePeer(st, m, pendingID(m), m.GetMeta().GetId())
 }
 
 // rulesOutliving returns updated copies of the firewall rules that name an instance which is being deleted,
-// so that the rules apply to the app's next instance of that name. It returns nil for a virtual machine.
+// so that the rules apply to the app's next instance of that number. It returns nil for a virtual machine.
 func rulesOutliving(st *catalog.State, m *argonv1.Machine) []proto.Message {
 	if m.GetInstanceOf() == nil {
 		return nil
 	}
-	return replacePeer(st, m, []string{m.GetMeta().GetId()}, pendingID(m))
+	return replacePeer(st, m, m.GetMeta().GetId(), pendingID(m))
 }
 
 func pendingID(m *argonv1.Machine) string {
-	return record.PendingInstance(m.GetInstanceOf().GetAppId(), m.GetMeta().GetName())
+	of := m.GetInstanceOf()
+	return apps.PendingID(of.GetAppId(), of.GetApp(), of.GetNumber())
 }
 
 // candidateRules returns the rules that can name an instance: the rules in its networks, and all rules of its
@@ -48,9 +46,9 @@ func candidateRules(st *catalog.State, m *argonv1.Machine) []*argonv1.FirewallRu
 	return rules
 }
 
-// replacePeer returns copies of the rules that name instance m by one of oldIDs, with newID in its place.
-func replacePeer(st *catalog.State, m *argonv1.Machine, oldIDs []string, newID string) (updated []proto.Message) {
-	isOld := func(p *argonv1.FirewallPeer) bool { return slices.Contains(oldIDs, p.GetMachineId()) }
+// replacePeer returns copies of the rules that name instance m by oldID, with newID in its place.
+func replacePeer(st *catalog.State, m *argonv1.Machine, oldID, newID string) (updated []proto.Message) {
+	isOld := func(p *argonv1.FirewallPeer) bool { return p.GetMachineId() == oldID }
 	for _, r := range candidateRules(st, m) {
 		if !slices.ContainsFunc(record.Peers(r.GetSpec()), isOld) {
 			continue

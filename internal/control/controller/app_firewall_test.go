@@ -33,12 +33,18 @@ func testRecreatedInstance(t *testing.T, ruleNetwork string) {
 	}
 }
 
-func TestRuleAppliesToAFormerSingleton(t *testing.T) {
+func TestRuleFollowsAnAppThatBecomesASingletonAndBack(t *testing.T) {
 	r := newAppCluster(t, webApp(), "a")
-	to := []*argonv1.FirewallPeer{record.MachinePeer(record.PendingInstance("g", "web"))}
+	r.advance(time.Minute)
+	to := []*argonv1.FirewallPeer{record.MachinePeer(catalog.Named(&r.Machines, "web-1").GetMeta().GetId())}
 	r.Firewall.Put("deny", &argonv1.FirewallRule{Meta: meta("deny"), Spec: &argonv1.FirewallRuleSpec{To: to}})
-	r.settle()
-	if to = r.Firewall.Get("deny").GetSpec().GetTo(); !record.MatchesPeers(to, catalog.Named(&r.Machines, "web-1")) {
-		t.Errorf("the rule names %v, want the first instance", to)
+	for _, name := range []string{"web", "web-1"} {
+		r.set(func(g *argonv1.App) { g.Spec.Instances, g.Spec.Singleton = 0, false })
+		r.advance(time.Minute)
+		r.set(func(g *argonv1.App) { g.Spec.Instances, g.Spec.Singleton = 1, name == "web" })
+		r.advance(time.Minute)
+		if to = r.Firewall.Get("deny").GetSpec().GetTo(); !record.MatchesPeers(to, catalog.Named(&r.Machines, name)) {
+			t.Errorf("the rule names %v, want instance %s", to, name)
+		}
 	}
 }

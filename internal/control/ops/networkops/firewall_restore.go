@@ -1,6 +1,7 @@
 package networkops
 
 import (
+	"cmp"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -13,7 +14,8 @@ import (
 
 // This file keeps firewall rules effective for clones and restored workloads, which have new IDs.
 
-// Successors maps the ID of a machine or an instance to the ID of its clone or its restored record.
+// Successors maps the ID of a machine or an instance to the ID of its clone or its restored record. A key
+// can also be a subnet that contained the original's address.
 type Successors map[string]string
 
 // InheritRules adds the successors to the deny rules that name their originals in a network. If takeOver is
@@ -25,8 +27,8 @@ func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID 
 		for _, side := range []*[]*argonv1.FirewallPeer{&r.Spec.From, &r.Spec.To} {
 			var added []*argonv1.FirewallPeer
 			for _, p := range *side {
-				switch next := record.MachinePeer(s[p.GetMachineId()]); {
-				case next.GetMachineId() == "" || containsPeer(*side, next):
+				switch next := record.MachinePeer(s[cmp.Or(p.GetMachineId(), p.GetSubnet())]); {
+				case next.GetMachineId() == "" || containsPeer(*side, next) || containsPeer(added, next):
 				case takeOver && absent(p):
 					p.Kind = next.GetKind()
 				case record.Denies(r.GetSpec()):

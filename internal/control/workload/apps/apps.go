@@ -120,7 +120,15 @@ func Name(g *argonv1.App, number uint32) string {
 	if g.GetSpec().GetSingleton() {
 		return g.GetMeta().GetName()
 	}
-	return fmt.Sprintf("%s-%d", g.GetMeta().GetName(), number)
+	return numberedName(g.GetMeta().GetName(), number)
+}
+
+func numberedName(app string, number uint32) string { return fmt.Sprintf("%s-%d", app, number) }
+
+// PendingID returns the record.PendingInstance value of an instance. The value includes the number even for a
+// singleton, so that it remains valid if the app becomes a singleton or ceases to be one.
+func PendingID(appID, app string, number uint32) string {
+	return record.PendingInstance(appID, numberedName(app, number))
 }
 
 // VolumeName returns the name of a volume for the given instance number.
