@@ -56,8 +56,8 @@ func bidiStream[S, Req, Res any](ctx context.Context, stream *connect.BidiStream
 
 // markForwarded records in the context whether another server forwarded the call.
 func markForwarded(ctx context.Context) context.Context {
-	call, ok := connect.CallInfoForHandlerContext(ctx)
-	return ops.WithForwarded(ctx, ok && call.RequestHeader().Get(forwarded) != "")
+	call := callInfo(ctx)
+	return ops.WithForwarded(ctx, call != nil && call.RequestHeader().Get(forwarded) != "")
 }
 
 // callInfo returns the procedure and the headers of the call whose handler received ctx.

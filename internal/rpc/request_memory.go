@@ -17,7 +17,7 @@ const (
 	minCallCost, minDocumentCost = memoryBudget / 256, memoryBudget / 64
 	// maxCallCost is about the most that the limits of packages protolimit and parselimit allow.
 	maxCallCost = memoryBudget / 4
-	// These are the factors by which a message grows when it is decoded, and a document when it is parsed.
+	// messageExpansion and documentExpansion are the bytes of memory that one byte of input needs once decoded.
 	messageExpansion, documentExpansion = 16, 256
 )
 

@@ -26,7 +26,7 @@ import (
 // machines (see machine.go).
 
 // maxInstanceUpdates limits the instances of one app that a pass creates or updates, so that a large app
-// cannot delay failovers.
+// cannot delay failovers. Failed attempts count, because they cost as much time.
 const maxInstanceUpdates = 100
 
 // defersInstance reports whether the creation or update of an instance is left to a later pass.
@@ -108,19 +108,21 @@ func (p *Planner) removeOtherKind(g *argonv1.App, instances map[uint32]*argonv1.
 func (p *Planner) service(g *argonv1.App, instances map[uint32]*argonv1.Machine) {
 	problem, current := "", []*argonv1.Machine(nil)
 	denied := tenancy.CheckRequiredGrants(p.st, g)
+	running := g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING
 	for _, place := range apps.Slots(p.st, g) {
 		m := instances[place.Number]
 		delete(instances, place.Number)
-		switch {
+		switch starts := running && !record.ToRun(m); {
 		case m == nil:
 			problem = cmp.Or(problem, p.createInstance(g, place))
 		case m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED: // the instance is recreated once it is gone
-		case denied != nil && !record.ToRun(m) && g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING:
+		case starts && denied != nil:
 			p.wait()
 			problem = cmp.Or(problem, fmt.Sprintf("start instance %d: %v", place.Number, denied))
 		case apps.LacksVolumes(m):
 			problem = cmp.Or(problem, p.reclaimVolumes(g, m))
-		case !record.ToRun(m) && tenancy.ExceedsApp(p.st, g, m): // The instance starts once it has been replaced.
+		case starts && m.GetInstanceOf().GetRevision() != g.GetRevision():
+			// The instance starts once it has been replaced, because quotas and grants cover only the current spec.
 			current = append(current, m)
 		default:
 			current = append(current, p.syncInstance(g, m))

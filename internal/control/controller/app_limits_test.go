@@ -39,16 +39,18 @@ func TestSurplusInstancesGainNothing(t *testing.T) {
 	r.expect()
 }
 
-func TestOutdatedInstanceDoesNotStartWithFormerPrivileges(t *testing.T) {
-	r := stoppedApp(t, `instances: 1 template {container {capabilities: "SYS_PTRACE"}}`)
-	r.update(specWith(t, `instances: 1 volumes {name: "v" path: "/v" storage {store: "absent"}}`), "blocked")
-	r.set(func(g *argonv1.App) { g.Desired = run })
-	if r.settle(); record.ToRun(catalog.Named(&r.Machines, "web-1")) {
-		t.Error("the instance has started with its former capability")
+func TestOutdatedInstanceDoesNotStart(t *testing.T) {
+	for _, former := range []string{`container {capabilities: "SYS_PTRACE"}`, "cpus: 2"} {
+		r := stoppedApp(t, "instances: 1 template {"+former+"}")
+		r.update(specWith(t, `instances: 1 volumes {name: "v" path: "/v" storage {store: "absent"}}`), "blocked")
+		r.set(func(g *argonv1.App) { g.Desired = run })
+		if r.settle(); record.ToRun(catalog.Named(&r.Machines, "web-1")) {
+			t.Errorf("the instance has started with its former %s", former)
+		}
+		r.update(specWith(t, "instances: 1"), "good")
+		r.settle()
+		r.expectRunning("good", 1)
 	}
-	r.update(specWith(t, "instances: 1"), "good")
-	r.settle()
-	r.expectRunning("good", 1)
 }
 
 func TestDrainKeepsTheVolumesOfAnAppOnEveryServer(t *testing.T) {

@@ -94,7 +94,7 @@ func (p *Planner) isOnTrial(g *argonv1.App) (started bool) {
 		if record.Healthy(m) {
 			return false
 		}
-		started = started || record.Running(m)
+		started = started || m.GetAssignment().GetServerId() != ""
 	}
 	return started && g.GetUnverified()
 }

@@ -176,6 +176,19 @@ func TestJobAndAppTakeTurnsWithVolume(t *testing.T) {
 	expectUser("web-1")
 }
 
+func TestTrialBeginsBeforeTheNewInstanceRuns(t *testing.T) {
+	r := newAppCluster(t, webApp(), "a")
+	r.settle()
+	r.set(func(g *argonv1.App) { g.Unverified = true })
+	for m := range r.Machines.Values() {
+		m.Status.State = argonv1.MachineState_MACHINE_STATE_PENDING
+	}
+	p := new(Planner)
+	if p.st = r.State; !p.isOnTrial(r.Apps.Get("g")) {
+		t.Error("a failover could spread a revision whose instances are still starting")
+	}
+}
+
 func TestFailoverDuringUpdateKeepsTheHealthyRevision(t *testing.T) {
 	g := webApp()
 	g.Spec = specWith(t, `instances: 1 template {container {command: "good"}}`)

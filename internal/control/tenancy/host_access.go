@@ -203,12 +203,3 @@ func CheckRequiredGrants(st *catalog.State, g *argonv1.App) error {
 	}
 	return nil
 }
-
-// ExceedsApp reports whether an instance of an earlier revision has host access that its app no longer has.
-func ExceedsApp(st *catalog.State, g *argonv1.App, instance *argonv1.Machine) bool {
-	if instance.GetInstanceOf().GetRevision() == g.GetRevision() {
-		return false
-	}
-	allowed := NeedsOf(st, g)
-	return slices.ContainsFunc(NeedsOf(st, instance), func(need Need) bool { return !slices.Contains(allowed, need) })
-}

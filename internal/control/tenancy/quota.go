@@ -127,8 +127,9 @@ func (u *Usage) addApp(st *catalog.State, g *argonv1.App, total, concurrent uint
 	}
 	layer := func(s *argonv1.MachineSpec) uint64 { return s.GetContainer().GetWritableLayerBytes() }
 	u.addStorage(peak(st, g, concurrent, layer), 1)
+	numbers := instanceNumbers(st, g, total)
 	for _, want := range apps.DistinctVolumes(g.GetSpec().GetVolumes()) {
-		for _, n := range instanceNumbers(st, g, total) {
+		for _, n := range numbers {
 			v := catalog.NamedIn(&st.Volumes, st.Project(), apps.VolumeName(want, n))
 			if has := max(v.GetSizeBytes(), v.GetDesiredSizeBytes()); v == nil {
 				u.addStorage(cmp.Or(want.GetSizeBytes(), apps.NewVolumeBytes), 1)
@@ -140,8 +141,7 @@ func (u *Usage) addApp(st *catalog.State, g *argonv1.App, total, concurrent uint
 }
 
 // peak returns the largest amount of a resource that an app's instances can hold until its update is complete.
-// An update can stall at any point, so each instance counts with the larger of its old and its new size. A
-// surplus instance is about to stop, and counts only toward the current amount.
+// An update can stall at any point, so each instance counts with the larger of its old and its new size.
 func peak(st *catalog.State, g *argonv1.App, concurrent uint64, amount func(*argonv1.MachineSpec) uint64) uint64 {
 	each := amount(g.GetSpec().GetTemplate())
 	current, planned := uint64(0), concurrent*each
@@ -164,8 +164,8 @@ func peak(st *catalog.State, g *argonv1.App, concurrent uint64, amount func(*arg
 // isSurge reports whether an instance is the additional one of a start-first update.
 func isSurge(g *argonv1.App, m *argonv1.Machine) bool {
 	s, of := g.GetSpec(), m.GetInstanceOf()
-	return g.GetUpdating() && apps.StartsFirst(s) &&
-		of.GetNumber() == apps.SurgeNumber(s) && of.GetRevision() == g.GetRevision()
+	return g.GetUpdating() && of.GetNumber() == apps.SurgeNumber(s) && of.GetRevision() == g.GetRevision() &&
+		apps.StartsFirst(s)
 }
 
 // instanceNumbers returns the numbers that an app's instances have or will get. They have gaps if the app runs

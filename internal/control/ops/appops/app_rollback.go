@@ -23,8 +23,8 @@ func PlanAutomaticRollback(st *catalog.State, g *argonv1.App) (records []proto.M
 		return nil, err
 	}
 	g.Spec = withSecretVersions(st, g.GetSpec(), g.GetSpec())
-	// An admin's ports also open on localhost. Nobody grants or withdraws that access, so it must not prevent
-	// the rollback of a changed port. The app is therefore admitted as if a project member had created it.
+	// The ports of an admin's app also open on localhost, which admission counts as host access. That would
+	// prevent the rollback of every port change, so the app is admitted as if a project member had created it.
 	asMember := proto.CloneOf(g)
 	asMember.Restricted = true
 	g.RequiredGrants = tenancy.RequiredGrants(st, st.Apps.Get(g.GetMeta().GetId()), asMember, false)
@@ -35,8 +35,10 @@ func PlanAutomaticRollback(st *catalog.State, g *argonv1.App) (records []proto.M
 	}
 	_, writes := txn.Preview(st)
 	records = []proto.Message{g}
-	for _, w := range writes[1:] {
-		records = append(records, w.New)
+	for _, w := range writes {
+		if w.New != asMember {
+			records = append(records, w.New)
+		}
 	}
 	return records, nil
 }
