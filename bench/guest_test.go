@@ -23,7 +23,8 @@ func BenchmarkInGuest(b *testing.B) {
 	targets[plain].name = "no iothread"
 	targets = append(targets, earlierVolume(b, 2)...)
 	args := []string{
-		"-nodefaults", "-display", "none", "-serial", "stdio", "-m", "1G", "-accel", "tcg", "-cpu", "max,la57=off",
+		"-nodefaults", "-display", "none", "-serial", "stdio", "-m", "1G",
+		"-accel", "tcg", "-cpu", "max,la57=off,erms=off,fsrm=off",
 		"-drive", "if=none,id=root,format=raw,snapshot=on,file=" + harness.FioImage(b), "-device", "virtio-blk-pci,drive=root",
 	}
 	g := &guest{}

@@ -92,9 +92,10 @@ func (h DebianHost) arguments(t testing.TB, script string) []string {
 		t.Fatalf("want exactly one kernel in %s, got %v, %v", kernel, images, err)
 	}
 	qemu := []string{
-		"-accel", "tcg,thread=single", "-cpu", "max,la57=off", "-m", "2048",
+		"-accel", "tcg,thread=single", "-cpu", "max,la57=off,erms=off,fsrm=off", "-m", "2048",
 		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-kernel", images[0], "-initrd", initial,
-		"-append", "console=ttyS0 loglevel=2 panic=-1 mitigations=off random.trust_cpu=on no_timer_check intel_iommu=on iommu=pt",
+		"-append", "console=ttyS0 loglevel=2 panic=-1 mitigations=off random.trust_cpu=on no_timer_check " +
+			"cryptomgr.notests intel_iommu=on iommu=pt",
 	}
 	if !h.RealTime {
 		qemu = append(qemu, "-icount", "shift=0,sleep=off")

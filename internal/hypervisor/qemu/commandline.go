@@ -231,8 +231,10 @@ func accelArgs(a hypervisor.Acceleration, p hypervisor.Processor) []string {
 	if a == hypervisor.KVM {
 		return []string{"-accel", "kvm", "-cpu", processor(p)}
 	}
-	// Disable five-level page tables, which have no benefit here and make emulation slower.
-	return []string{"-accel", fmt.Sprintf("tcg,thread=multi,tb-size=%d", hypervisor.TranslationBytes>>20), "-cpu", "max,la57=off"}
+	// Disable five-level page tables, which have no benefit here and make emulation slower. With ERMS and FSRM,
+	// a guest would copy memory with REP MOVSB, which TCG emulates one byte at a time.
+	const model = "max,la57=off,erms=off,fsrm=off"
+	return []string{"-accel", fmt.Sprintf("tcg,thread=multi,tb-size=%d", hypervisor.TranslationBytes>>20), "-cpu", model}
 }
 
 // networkArgs gives each NIC its own QEMU user-mode network, which has outbound access unless
