@@ -6,9 +6,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"os"
 	"path"
+	"slices"
 	"sync/atomic"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -26,6 +28,8 @@ const (
 	// maxLayers limits the layers of an image, because the metadata is parsed again for each layer.
 	// It is twice Docker's limit.
 	maxLayers = 256
+	// maxDescriptorBytes limits a layer's descriptor, which is copied each time that an image repeats the layer.
+	maxDescriptorBytes = maxMetadataBytes / maxLayers
 	// maxIndexes limits the indexes that are read to find an image in an OCI layout.
 	maxIndexes = 32
 	// maxMetadataResponses limits the HTTP responses that are read to find an image in a registry,
@@ -34,8 +38,9 @@ const (
 )
 
 // ErrMetadataTooLarge means that an index, a manifest or a configuration exceeds a fixed limit.
-var ErrMetadataTooLarge = fmt.Errorf("image metadata is too large (limits: %d MiB and %d values per JSON document, %d layers, %d indexes)",
-	maxMetadataBytes>>20, maxMetadataValues, maxLayers, maxIndexes)
+var ErrMetadataTooLarge = fmt.Errorf("image metadata is too large (limits: %d MiB and %d values per JSON document, "+
+	"%d layers, %d KiB per layer descriptor, %d indexes)",
+	maxMetadataBytes>>20, maxMetadataValues, maxLayers, maxDescriptorBytes>>10, maxIndexes)
 
 // readMetadata reads a JSON document that is within the limits.
 func readMetadata(r io.Reader) ([]byte, error) {
@@ -55,7 +60,7 @@ func checkManifest(img v1.Image) error {
 	if err != nil {
 		return err
 	}
-	if len(m.Layers) > maxLayers {
+	if len(m.Layers) > maxLayers || slices.ContainsFunc(m.Layers, isOversized) {
 		return ErrMetadataTooLarge
 	}
 	config, err := img.RawConfigFile()
@@ -63,6 +68,11 @@ func checkManifest(img v1.Image) error {
 		_, err = readMetadata(bytes.NewReader(config)) // a configuration embedded in the manifest has not been checked yet
 	}
 	return err
+}
+
+func isOversized(d v1.Descriptor) bool {
+	data, err := json.Marshal(d)
+	return err != nil || len(data) > maxDescriptorBytes
 }
 
 // checkDockerArchive applies the metadata limits to a Docker archive. It checks only the files that
@@ -79,7 +89,8 @@ func checkDockerArchive(file string) error {
 	if len(images) != 1 {
 		return fmt.Errorf("the archive contains %d images; save only one", len(images))
 	}
-	if len(images[0].Layers) > maxLayers {
+	sources := slices.Collect(maps.Values(images[0].LayerSources))
+	if len(images[0].Layers) > maxLayers || slices.ContainsFunc(sources, isOversized) {
 		return ErrMetadataTooLarge
 	}
 	_, err = readArchived(file, images[0].Config)

@@ -107,7 +107,13 @@ func TestMetadataLimitsCannotBeBypassed(t *testing.T) {
 	for range 3 {
 		nested = b.add(types.OCIImageIndex, `{"manifests":`+array(nested, 10)+`}`)
 	}
+	digest := `"sha256:` + strings.Repeat("0", 64) + `"`
+	layer := `{"digest":` + digest + `,"annotations":{"a":"` + strings.Repeat("a", 1<<20) + `"}}`
+	annotated := `{"config":` + b.add(types.OCIConfigJSON, "{}") + `,"layers":[` + layer + `]}`
+	sources := entry{"manifest.json", `[{"Config":"c","LayerSources":{` + digest + `:` + layer + `}}]`}
 	for name, files := range map[string][]entry{
+		"large layer descriptor":  b.layout(b.add(types.OCIManifestSchema1, annotated)),
+		"large layer source":      {sources, {"c", "{}"}},
 		"linked configuration":    {saved, {"c -> d", ""}, {"d", large}},
 		"duplicate configuration": {saved, {"c", large}, {"c", "{}"}},
 		"large manifest":          {{"manifest.json", `[{"Config":"c","RepoTags":` + array(`""`, 60_000) + `}]`}, {"c", "{}"}},
