@@ -103,7 +103,13 @@ func next(st *catalog.State, waited time.Duration) *argonv1.ClusterShutdown {
 		// Reopening it would let one workload that never stops keep the shutdown from ending.
 		return s
 	}
-	return nextStopping(st, s, waited)
+	s = nextStopping(st, s, waited)
+	// After a power failure, a server that has yet to restart still has its old lease. Completing the shutdown
+	// before that lease has expired would report success just before the workloads start again.
+	if some && s.GetPhase() == record.ShutdownStopped && waited < record.Lease(st.Cluster.GetSettings())+stopMargin {
+		return st.Cluster.GetShutdown()
+	}
+	return s
 }
 
 // restarts reports whether some, and whether all, of the servers that have a lease have restarted

@@ -86,6 +86,8 @@ func TestNext(t *testing.T) {
 		{"ends when all have restarted", cluster(done, restarted("a"), restarted("b")), 0, starting(highest)},
 		{"ends when the rest are off", cluster(done, restarted("a"), off("b")), 0, starting(highest)},
 		{"ends after power failed halfway", cluster(stopping(low), machine("a", low, running), restarted("a"), restarted("b")), 0, starting(low)},
+		{"waits for stale leases after power failed", cluster(stopping(low), restarted("a")), 0, stopping(low)},
+		{"completes after a partial restart", cluster(stopping(low), restarted("a")), time.Minute, done},
 		{"outlasts a partial restart", cluster(done, restarted("a")), time.Minute, done},
 		{"ends later after a partial restart", cluster(done, restarted("a")), partialRestartDelay, starting(highest)},
 		{"keeps stopping after a partial restart", cluster(stopping(low), machine("b", low, running), restarted("a")), time.Hour, stopping(low)},
