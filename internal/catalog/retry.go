@@ -1,12 +1,14 @@
 package catalog
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
@@ -67,4 +69,29 @@ func committedBefore(changes []change, found []*mvccpb.KeyValue) (revision int64
 		ok = true
 	}
 	return revision, ok
+}
+
+// maxHistoryReads limits the versions of a record that overtaken reads.
+const maxHistoryReads = 16
+
+// overtaken reports whether the history of a change's record proves that other writers came first. An interrupted
+// attempt then was not committed and never will be, so it is an ordinary conflict.
+func overtaken(ctx context.Context, e etcd, c change) bool {
+	if c.key == "" || len(c.ops) == 0 {
+		return false
+	}
+	var revision int64 // 0 reads the latest version.
+	for range maxHistoryReads {
+		res, err := e.Get(ctx, c.key, clientv3.WithRev(revision))
+		switch {
+		case err != nil || len(res.Kvs) == 0:
+			return false
+		case res.Kvs[0].ModRevision == c.guards[0].revision:
+			return revision != 0
+		case bytes.Equal(res.Kvs[0].Value, c.ops[0].ValueBytes()):
+			return false
+		}
+		revision = res.Kvs[0].ModRevision - 1
+	}
+	return false
 }

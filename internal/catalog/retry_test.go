@@ -60,6 +60,20 @@ func TestWriteSurvivesStoppingVoter(t *testing.T) {
 			}
 		})
 	}
+	t.Run("lost and overtaken", func(t *testing.T) {
+		id := mustCreateMachine(t, s, "overtaken").GetMeta().GetId()
+		voter.next = func(func()) {
+			for range 2 {
+				_, _ = s.Machines.Update(t.Context(), id, func(m *argonv1.Machine) error {
+					m.Spec.Cpus += 10
+					return nil
+				})
+			}
+		}
+		if m, err := addCPU(id); err != nil || m.GetSpec().GetCpus() != 22 {
+			t.Errorf("got %v, %v; want each of the three increments once", m, err)
+		}
+	})
 	t.Run("committed and overwritten", func(t *testing.T) {
 		id := mustCreateMachine(t, s, "busy").GetMeta().GetId()
 		voter.next = func(propose func()) {

@@ -344,6 +344,9 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 		if revision, ok := committedBefore(all, readResults(res)); ok {
 			return cmp.Or(revision, res.Header.Revision), nil
 		}
+		if slices.ContainsFunc(changes, func(c change) bool { return overtaken(ctx, e, c) }) {
+			err = nil
+		}
 	}
 	if err != nil {
 		return 0, fmt.Errorf("catalog: write %s: %w", changes[0].what, err)
