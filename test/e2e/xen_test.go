@@ -18,23 +18,21 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestXenConformance runs the hypervisor conformance suite in each mode of each supported Xen.
-func TestXenConformance(t *testing.T) {
+func TestXen417Conformance(t *testing.T) { checkXenConformance(t, harness.Xen417) }
+func TestXen420Conformance(t *testing.T) { checkXenConformance(t, harness.Xen420) }
+
+// checkXenConformance runs the hypervisor conformance suite in each mode. Each mode takes several minutes.
+func checkXenConformance(t *testing.T, system harness.System) {
 	image := harness.XenImage(t)
-	files := map[string]string{
+	host := system.Boot(t, map[string]string{
 		"bin/xen.test": harness.StaticTest(t, "xen.test", "./internal/hypervisor/xen"),
 		"guest":        image, "guest.kernel": image + ".kernel", "guest.initrd": image + ".initrd",
-	}
-	for version, system := range map[string]harness.System{"4.17": harness.Xen417, "4.20": harness.Xen420} {
-		t.Run(version, func(t *testing.T) {
-			host := system.Boot(t, files)
-			for _, mode := range []string{"pv", "pvh", "hvm"} { // Each mode takes several minutes.
-				out := host.Run("xen.test -test.v -test.run 'TestConformance/" + mode + "$' -guest /data/guest")
-				if t.Log(out); !strings.Contains(out, "--- PASS: TestConformance/"+mode) {
-					t.Errorf("the suite did not run in mode %s", mode)
-				}
-			}
-		})
+	})
+	for _, mode := range []string{"pv", "pvh", "hvm"} {
+		out := host.Run("xen.test -test.v -test.run 'TestConformance/" + mode + "$' -guest /data/guest")
+		if t.Log(out); !strings.Contains(out, "--- PASS: TestConformance/"+mode) {
+			t.Errorf("the suite did not run in mode %s", mode)
+		}
 	}
 }
 

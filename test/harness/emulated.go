@@ -52,6 +52,8 @@ type EmulatedHost struct {
 
 	t       testing.TB
 	command []string
+	// timeout bounds each wait for console output.
+	timeout time.Duration
 	// start starts the emulator in the right network namespace.
 	start func(func() error) error
 
@@ -80,16 +82,29 @@ func newEmulatedHost(t testing.TB, s System, script string, files map[string]str
 	if err := Make(disk, append(steps, exec.Command("mkfs.ext4", "-q", "-d", data, disk, "16G"))...); err != nil {
 		t.Fatal(err)
 	}
-	h := &EmulatedHost{t: t, start: func(f func() error) error { return f() }}
+	h := &EmulatedHost{t: t, timeout: 3 * Timeout, start: func(f func() error) error { return f() }}
 	h.command = append(s.command(t), "-drive", "if=virtio,format=raw,cache=unsafe,file="+disk)
 	return h
 }
 
-// Boot starts a host without a network, and waits for its shell. See newEmulatedHost for files.
+// slowdown is the factor by which the clock of a host without a network runs slow. Xen's tools have fixed
+// timeouts, which an emulator on a slow computer exceeds. QEMU's -icount would make nested guests hang.
+const slowdown = 4
+
+// Boot starts a host without a network. It needs libfaketime. See newEmulatedHost for files.
 func (s System) Boot(t testing.TB, files map[string]string) *EmulatedHost {
 	t.Helper()
 	h := newEmulatedHost(t, s, "", files)
+	h.timeout *= slowdown
+	h.command = append([]string{
+		"env", "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1", fmt.Sprint("FAKETIME=+0 x", 1.0/slowdown),
+	}, h.command...)
 	h.PowerOn()
+	t.Cleanup(func() { // A killed process leaves libfaketime's shared memory behind.
+		for _, name := range []string{"faketime_shm_", "sem.faketime_sem_"} {
+			_ = os.Remove(fmt.Sprint("/dev/shm/", name, h.process.Pid))
+		}
+	})
 	return h
 }
 
@@ -200,7 +215,7 @@ func (h *EmulatedHost) await(pattern *regexp.Regexp) []string {
 
 func (h *EmulatedHost) awaitConsole(expected string, printed func(console string) bool) {
 	h.t.Helper()
-	for deadline := time.Now().Add(3 * Timeout); !printed(h.Console()); time.Sleep(50 * time.Millisecond) {
+	for deadline := time.Now().Add(h.timeout); !printed(h.Console()); time.Sleep(50 * time.Millisecond) {
 		if h.Down() || time.Now().After(deadline) {
 			h.t.Fatalf("host %s has not printed %s", h.Name, expected)
 		}

@@ -47,7 +47,8 @@ var Long = []string{
 	// These tests run inside an emulated machine that acts as the server.
 	"TestDisksOnDebian", "TestShimOnDebian", "TestAppSharesOnDebian", "TestCgroupV2Only", "TestPassthrough",
 	// These tests emulate Xen hosts or other architectures.
-	"TestXenConformance", "TestXenCluster", "TestXenPreCopy", "TestXenMachines", "TestXenGuests", "TestArchitectures", "TestARM64Server",
+	"TestXen417Conformance", "TestXen420Conformance", "TestXenCluster", "TestXenPreCopy", "TestXenMachines",
+	"TestXenGuests", "TestArchitectures", "TestARM64Server",
 	// These tests cover variants of guest hardware, addressing and disk formats. They boot many
 	// emulated guests, which takes too long for CI.
 	"TestHardwareChanges", "TestIPv6Only", "TestMachineTransfer", "TestUEFI",
