@@ -78,7 +78,7 @@ func TestLiveness(t *testing.T) {
 	if out := c.ArgonFails(s, "app", "exec", "web", "--", "/web", "absent", "/tmp/broken"); !strings.Contains(out, "exit status 1") {
 		t.Errorf("the unhealthy instance did not keep running: %s", out)
 	}
-	if !strings.Contains(c.Argon(s, "app", "logs", "web"), "/tmp/broken exists") {
+	if !strings.Contains(c.Argon(s, "app", "logs", "web", "--lines", "0"), "/tmp/broken exists") {
 		t.Error("the log lacks the probe's output")
 	}
 }

@@ -57,7 +57,7 @@ func TestCompose(t *testing.T) {
 	}
 	c.Argon(s, "apply", "-f", dir)
 	id := strings.Fields(page("hello sesame "))[2]
-	if logs := c.Argon(s, "app", "logs", "shop-web"); strings.Contains(logs, "too early") {
+	if logs := c.Argon(s, "app", "logs", "shop-web", "--lines", "0"); strings.Contains(logs, "too early") {
 		t.Errorf("the web service did not wait for the database:\n%s", logs)
 	}
 	c.Argon(s, "diff", "-f", dir)
