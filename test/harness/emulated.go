@@ -87,7 +87,7 @@ func newEmulatedHost(t testing.TB, s System, script string, files map[string]str
 	return h
 }
 
-// slowdown is the factor by which the clock of a host without a network runs slow. Xen's tools have fixed
+// slowdown divides the clock rate of a host that has no network. Xen's tools have fixed
 // timeouts, which an emulator on a slow computer exceeds. QEMU's -icount would make nested guests hang.
 const slowdown = 4
 

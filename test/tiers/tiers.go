@@ -22,10 +22,10 @@ var Quick = []string{
 var Long = []string{
 	// Installers and whole operating systems.
 	"TestDebian", "TestDebianInstaller", "TestP2VLegacyHost", "TestLegacyGuest", "TestPostgres",
-	// These tests start many containers, the first also under Podman.
-	"TestPodmanParity", "TestRunOptions",
-	// Backups with a Debian guest, many kills, or a large volume.
-	"TestBackupDisaster", "TestBackupFaults", "TestRestoreWithoutSpace",
+	// This test starts many containers, also under Podman.
+	"TestPodmanParity",
+	// Backups with a Debian guest or a large volume.
+	"TestBackupDisaster", "TestRestoreWithoutSpace",
 	// Container images.
 	"TestRegistry", "TestImageArchive", "TestMachineRunSeedsVolumes",
 	// Ceph's daemons need the whole host.
@@ -39,11 +39,11 @@ var Long = []string{
 	// Faults during a live restore.
 	"TestLiveRestoreKeepsWrites", "TestLiveRestoreWithDamage",
 	// Less common cases of backups, each with its own clusters.
-	"TestBackupStaysIncremental", "TestBackupResumesAfterUpdate", "TestRecoverRelatedApps",
+	"TestBackupStaysIncremental", "TestBackupResumesAfterUpdate",
 	// Shares in Ceph.
 	"TestCephShare", "TestCephShareFailover", "TestCephShareSuites", "TestCephShareOnDebian",
 	// Several power cycles of a whole cluster.
-	"TestClusterShutdown", "TestInterruptedClusterShutdown", "TestHAPauseFaults", "TestStartOrder", "TestPause",
+	"TestClusterShutdown", "TestHAPauseFaults", "TestStartOrder", "TestPause",
 	// These tests run inside an emulated machine that acts as the server.
 	"TestDisksOnDebian", "TestShimOnDebian", "TestAppSharesOnDebian", "TestCgroupV2Only", "TestPassthrough",
 	// These tests emulate Xen hosts or other architectures.
@@ -58,11 +58,9 @@ var Long = []string{
 	"TestRedundantNetworks",
 	// These slow tests would take CI past its time limit.
 	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
-	"TestBadDisks", "TestBridgeOnHostNIC", "TestCheckpoints", "TestExamples", "TestMigrationFaults", "TestSingleServerShutdown",
+	"TestBridgeOnHostNIC", "TestCheckpoints", "TestExamples", "TestSingleServerShutdown",
 	// These tests wait for several sampling or notification intervals.
 	"TestUsageHistory", "TestNotifications",
-	// This test starts its own cluster with a confined server.
-	"TestProjects",
 	// These tests take the console through several failovers and certificate renewals.
 	"TestConsoleIP", "TestConsoleIPFamilies", "TestConsoleCertificate",
 	// These tests drive a browser for several minutes.
