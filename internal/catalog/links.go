@@ -33,7 +33,6 @@ func toMembers(networkID string) string          { return "members/" + networkID
 func toMAC(mac string) string                    { return "mac/" + mac }
 func toAddress(networkID, address string) string { return "address/" + networkID + "/" + address }
 func toStartOrder(project string) string         { return "start-order/" + project }
-func toZone(zone string) string                  { return "zone/" + zone }
 func toPort(port uint32) string                  { return "port/" + strconv.FormatUint(uint64(port), 10) }
 
 // Most index keys identify another record that the indexed record refers to. These keys instead
@@ -54,7 +53,7 @@ const (
 )
 
 func serverLinks(s *argonv1.Server) []string {
-	links := []string{nameLink(s.GetMeta()), toZone(s.GetZone())}
+	links := []string{nameLink(s.GetMeta())}
 	if isEtcdMember(s) {
 		links = append(links, linkEtcdMember)
 	}
@@ -477,11 +476,6 @@ func (st *State) Voters() (list []*argonv1.Server) {
 		}
 	}
 	return list
-}
-
-// ServersIn yields the servers in a zone. Servers without a zone are in zone "".
-func (st *State) ServersIn(zone string) iter.Seq[*argonv1.Server] {
-	return st.Servers.Linked(toZone(zone))
 }
 
 // ImagesToRun returns the IDs of the images that a server needs in order to run a workload: the

@@ -14,7 +14,7 @@ import (
 )
 
 // This file retries writes that were sent to a voter that has gone away. The voter may have crashed,
-// lost its link, or stopped its etcd member after a change of voters. The etcd client retries reads
+// lost its link, stalled, or stopped its etcd member after a change of voters. The etcd client retries reads
 // automatically but never writes, because the member may already have proposed the write. Package
 // cluster/etcd reports all these cases as rpctypes.ErrStopped.
 
@@ -71,27 +71,63 @@ func committedBefore(changes []change, found []*mvccpb.KeyValue) (revision int64
 	return revision, ok
 }
 
-// maxHistoryReads limits the versions of a record that overtaken reads.
+// outcomeFromHistory determines the outcome of an interrupted transaction whose records have changed again. It
+// returns the revision of the commit, or 0 if another writer came first, so that the transaction can never commit.
+// If the history proves neither, it returns ErrIndeterminate.
+func outcomeFromHistory(ctx context.Context, e etcd, changes []change) (int64, error) {
+	for _, c := range changes {
+		switch next := nextVersion(ctx, e, c); {
+		case next == nil:
+		case bytes.Equal(next.Value, c.ops[0].ValueBytes()):
+			if committedAt(ctx, e, changes, next.ModRevision) {
+				return next.ModRevision, nil
+			}
+		case c.verb != creating: // A created record may have been deleted and created again.
+			return 0, nil
+		}
+	}
+	return 0, ErrIndeterminate
+}
+
+// maxHistoryReads limits the versions of a record that nextVersion reads.
 const maxHistoryReads = 16
 
-// overtaken reports whether the history of a change's record proves that other writers came first. An interrupted
-// attempt then was not committed and never will be, so it is an ordinary conflict.
-func overtaken(ctx context.Context, e etcd, c change) bool {
+// nextVersion returns the version of a change's record that followed the version which the change expected. It
+// returns nil if there is none, or if the history cannot be read.
+func nextVersion(ctx context.Context, e etcd, c change) (next *mvccpb.KeyValue) {
 	if c.key == "" || len(c.ops) == 0 {
-		return false
+		return nil
 	}
 	var revision int64 // 0 reads the latest version.
 	for range maxHistoryReads {
 		res, err := e.Get(ctx, c.key, clientv3.WithRev(revision))
-		switch {
-		case err != nil || len(res.Kvs) == 0:
-			return false
-		case res.Kvs[0].ModRevision == c.guards[0].revision:
-			return revision != 0
-		case bytes.Equal(res.Kvs[0].Value, c.ops[0].ValueBytes()):
-			return false
+		if err != nil || len(res.Kvs) == 0 {
+			return nil
 		}
-		revision = res.Kvs[0].ModRevision - 1
+		if res.Kvs[0].ModRevision == c.guards[0].revision {
+			return next
+		}
+		next = res.Kvs[0]
+		if c.verb == creating && next.Version == 1 {
+			return next
+		}
+		revision = next.ModRevision - 1
 	}
-	return false
+	return nil
+}
+
+// committedAt reports whether all changes were committed at the given revision.
+func committedAt(ctx context.Context, e etcd, changes []change, revision int64) bool {
+	var reads []clientv3.Op
+	for _, c := range changes {
+		for _, g := range c.guards {
+			reads = append(reads, clientv3.OpGet(g.key, clientv3.WithRev(revision)))
+		}
+	}
+	res, err := e.Txn(ctx, nil, reads, nil)
+	if err != nil {
+		return false
+	}
+	_, ok := committedBefore(changes, readResults(res))
+	return ok
 }

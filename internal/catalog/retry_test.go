@@ -74,14 +74,35 @@ func TestWriteSurvivesStoppingVoter(t *testing.T) {
 			t.Errorf("got %v, %v; want each of the three increments once", m, err)
 		}
 	})
+	t.Run("created and overwritten", func(t *testing.T) {
+		voter.next = func(propose func()) {
+			propose()
+			m, _ := s.Machines.ByName(t.Context(), "new")
+			_, _ = addCPU(m.GetMeta().GetId())
+		}
+		if err := s.Machines.Delete(t.Context(), mustCreateMachine(t, s, "new")); !errors.Is(err, catalog.ErrConflict) {
+			t.Errorf("deleting the first version returned %v, want a conflict", err)
+		}
+	})
+	t.Run("committed and deleted", func(t *testing.T) {
+		id := mustCreateMachine(t, s, "gone").GetMeta().GetId()
+		voter.next = func(propose func()) {
+			propose()
+			m, _ := s.Machines.Get(t.Context(), id)
+			_ = s.Machines.Delete(t.Context(), m)
+		}
+		if _, err := addCPU(id); !errors.Is(err, catalog.ErrIndeterminate) {
+			t.Errorf("got %v", err)
+		}
+	})
 	t.Run("committed and overwritten", func(t *testing.T) {
 		id := mustCreateMachine(t, s, "busy").GetMeta().GetId()
 		voter.next = func(propose func()) {
 			propose()
 			_, _ = addCPU(id)
 		}
-		if _, err := addCPU(id); !errors.Is(err, catalog.ErrIndeterminate) {
-			t.Errorf("got %v", err)
+		if m, err := addCPU(id); err != nil || m.GetSpec().GetCpus() != 2 {
+			t.Errorf("got %v, %v; want the first increment", m, err)
 		}
 		if now, err := s.Machines.Get(t.Context(), id); err != nil || now.GetSpec().GetCpus() != 3 {
 			t.Errorf("two increments made %v: %v", now, err)

@@ -344,8 +344,9 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 		if revision, ok := committedBefore(all, readResults(res)); ok {
 			return cmp.Or(revision, res.Header.Revision), nil
 		}
-		if slices.ContainsFunc(changes, func(c change) bool { return overtaken(ctx, e, c) }) {
-			err = nil
+		var revision int64
+		if revision, err = outcomeFromHistory(ctx, e, changes); revision != 0 {
+			return revision, nil
 		}
 	}
 	if err != nil {
