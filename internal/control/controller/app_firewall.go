@@ -14,7 +14,11 @@ import (
 // rulesAwaiting returns updated copies of the firewall rules that name a new instance as pending. They
 // must be committed with the instance, so that the instance never runs without them.
 func rulesAwaiting(st *catalog.State, m *argonv1.Machine) []proto.Message {
-	return replacePeer(st, m, pendingID(m), m.GetMeta().GetId())
+	pending := []string{pendingID(m)}
+	if of := m.GetInstanceOf(); of.GetNumber() == 1 { // Earlier versions omitted a singleton's number.
+		pending = append(pending, record.PendingInstance(of.GetAppId(), of.GetApp()))
+	}
+	return replacePeer(st, m, pending, m.GetMeta().GetId())
 }
 
 // rulesOutliving returns updated copies of the firewall rules that name an instance which is being deleted,
@@ -23,7 +27,7 @@ func rulesOutliving(st *catalog.State, m *argonv1.Machine) []proto.Message {
 	if m.GetInstanceOf() == nil {
 		return nil
 	}
-	return replacePeer(st, m, m.GetMeta().GetId(), pendingID(m))
+	return replacePeer(st, m, []string{m.GetMeta().GetId()}, pendingID(m))
 }
 
 func pendingID(m *argonv1.Machine) string {
@@ -46,9 +50,9 @@ func candidateRules(st *catalog.State, m *argonv1.Machine) []*argonv1.FirewallRu
 	return rules
 }
 
-// replacePeer returns copies of the rules that name instance m by oldID, with newID in its place.
-func replacePeer(st *catalog.State, m *argonv1.Machine, oldID, newID string) (updated []proto.Message) {
-	isOld := func(p *argonv1.FirewallPeer) bool { return p.GetMachineId() == oldID }
+// replacePeer returns copies of the rules that name instance m by one of oldIDs, with newID in its place.
+func replacePeer(st *catalog.State, m *argonv1.Machine, oldIDs []string, newID string) (updated []proto.Message) {
+	isOld := func(p *argonv1.FirewallPeer) bool { return slices.Contains(oldIDs, p.GetMachineId()) }
 	for _, r := range candidateRules(st, m) {
 		if !slices.ContainsFunc(record.Peers(r.GetSpec()), isOld) {
 			continue

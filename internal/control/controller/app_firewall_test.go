@@ -48,3 +48,13 @@ func TestRuleFollowsAnAppThatBecomesASingletonAndBack(t *testing.T) {
 		}
 	}
 }
+
+func TestRuleAppliesToAFormerSingleton(t *testing.T) {
+	r := newAppCluster(t, webApp(), "a")
+	to := []*argonv1.FirewallPeer{record.MachinePeer(record.PendingInstance("g", "web"))}
+	r.Firewall.Put("deny", &argonv1.FirewallRule{Meta: meta("deny"), Spec: &argonv1.FirewallRuleSpec{To: to}})
+	r.settle()
+	if to = r.Firewall.Get("deny").GetSpec().GetTo(); !record.MatchesPeers(to, catalog.Named(&r.Machines, "web-1")) {
+		t.Errorf("the rule names %v, want the first instance", to)
+	}
+}
