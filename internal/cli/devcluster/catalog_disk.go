@@ -61,24 +61,32 @@ func (s *Server) unmountCatalog(ctx context.Context) error {
 	return Unmount(ctx, s.catalogMount())
 }
 
-// HangCatalog makes etcd's disk hang on all voters until FreeCatalog is called. A daemon that is
-// blocked on the disk cannot be killed meanwhile.
+// HangCatalog makes etcd's disk hang until FreeCatalog is called. A daemon that is blocked on the
+// disk cannot be killed meanwhile.
+func (s *Server) HangCatalog(ctx context.Context) error {
+	if _, err := os.Readlink(s.catalogData()); err != nil && identity.Exists(s.catalogData()) {
+		return fmt.Errorf("dev server %s: the catalog is not on a separate disk", s.Name)
+	}
+	return s.fsfreezeCatalog(ctx, "--freeze")
+}
+
+// FreeCatalog undoes HangCatalog.
+func (s *Server) FreeCatalog(ctx context.Context) error { return s.fsfreezeCatalog(ctx, "--unfreeze") }
+
+func (s *Server) fsfreezeCatalog(ctx context.Context, action string) error {
+	if !mounted(s.catalogMount()) { // fsfreeze would act on the host's file system.
+		return fmt.Errorf("dev server %s: no separate catalog disk", s.Name)
+	}
+	return command(ctx, "fsfreeze", action, s.catalogMount())
+}
+
+// HangCatalog calls Server.HangCatalog for all servers.
 func (c *Cluster) HangCatalog(ctx context.Context) error {
-	return c.each(ctx, func(ctx context.Context, s *Server) error {
-		if _, err := os.Readlink(s.catalogData()); !c.state.CatalogDisk || err != nil && identity.Exists(s.catalogData()) {
-			return fmt.Errorf("dev server %s: the catalog is not on a separate disk", s.Name)
-		}
-		return command(ctx, "fsfreeze", "--freeze", s.catalogMount())
-	})
+	return c.each(ctx, func(ctx context.Context, s *Server) error { return s.HangCatalog(ctx) })
 }
 
 // FreeCatalog undoes HangCatalog.
 func (c *Cluster) FreeCatalog(ctx context.Context) error {
 	// Use the caller's context, so that an error on one server does not leave the others frozen.
-	return c.each(ctx, func(_ context.Context, s *Server) error {
-		if !mounted(s.catalogMount()) {
-			return fmt.Errorf("dev server %s: no separate catalog disk", s.Name)
-		}
-		return command(ctx, "fsfreeze", "--unfreeze", s.catalogMount())
-	})
+	return c.each(ctx, func(_ context.Context, s *Server) error { return s.FreeCatalog(ctx) })
 }

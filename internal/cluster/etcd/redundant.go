@@ -36,14 +36,14 @@ func (s *Server) useDataNetwork(ctx context.Context, c Config, clients <-chan *g
 	for _, t := range transports {
 		redundant := newRedundantTransport(t, c.Paths, s.Embedded.Server.Cfg.PeerDialTimeout())
 		t.RegisterProtocol("https", redundant) // Unlike setting a field, this is safe while t is in use.
-		s.dataNetwork.Go(func() {
+		s.background.Go(func() {
 			<-s.Embedded.Server.StopNotify()
 			redundant.CloseIdleConnections()
 		})
 	}
-	s.dataNetwork.Go(func() { c.Paths.Serve(ctx, c.Ports.Peer, s.peers.serve) })
-	s.dataNetwork.Go(func() { s.probePeers(ctx, c.Paths, log) })
-	s.dataNetwork.Go(func() {
+	s.background.Go(func() { c.Paths.Serve(ctx, c.Ports.Peer, s.peers.serve) })
+	s.background.Go(func() { s.probePeers(ctx, c.Paths, log) })
+	s.background.Go(func() {
 		select {
 		case server := <-clients:
 			s.clients.Store(server)

@@ -89,8 +89,8 @@ type Server struct {
 	peers    *peerPort
 	// clients is the gRPC server of the client port. It is nil until etcd is ready to serve.
 	clients atomic.Pointer[grpc.Server]
-	// dataNetwork tracks the goroutines that useDataNetwork starts.
-	dataNetwork sync.WaitGroup
+	// background tracks the goroutines that end when stopping is called.
+	background sync.WaitGroup
 	// Local and Leases are in-process clients of this etcd member. The gateway for confined servers
 	// uses them.
 	Local  *catalog.Store
@@ -127,6 +127,9 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		grpc.StaticStreamWindowSize(etcdWindow), grpc.StaticConnWindowSize(etcdWindow),
 	)
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.Interceptors...)
+	stalls := newStallGuard()
+	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions,
+		grpc.ChainUnaryInterceptor(stalls.unary), grpc.ChainStreamInterceptor(stalls.stream))
 	queue := queueWrites()
 	clients := make(chan *grpc.Server, 1)
 	cfg.ServiceRegister = func(server *grpc.Server) { // etcd calls this once, after it has registered its own services.
@@ -159,6 +162,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		c.Started.Store(s)
 	}
 	go s.watch(log)
+	s.background.Go(func() { stalls.run(streams, e.Server, log) })
 	if err := s.useDataNetwork(streams, c, clients, log); err != nil {
 		s.close()
 		return nil, err
@@ -205,7 +209,7 @@ func (s *Server) close() {
 	}
 	s.closeEmbedded()
 	s.peers.close()
-	s.dataNetwork.Wait()
+	s.background.Wait()
 	<-s.done
 }
 

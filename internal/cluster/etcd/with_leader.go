@@ -52,7 +52,8 @@ func normalizeStopped(err error) error {
 // withLeader is an interceptor that directs reads, writes and lease grants to an etcd member that
 // has a leader. A member that is cut off from the leader would otherwise hold requests until they
 // time out. With etcd's require-leader option, such a member rejects them without side effects, and
-// the call is retried on the next member, whose link may be intact.
+// the call is retried on the next member, whose link may be intact. A call that reaches only stalled
+// members is retried until ctx is done, so that it outlasts a stall of all disks.
 func withLeader(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	if !strings.HasPrefix(method, "/etcdserverpb.KV/") && method != "/etcdserverpb.Lease/LeaseGrant" && !strings.HasPrefix(method, confined.MethodPrefix) {
 		return normalizeStopped(invoke(ctx, method, req, reply, cc, opts...))
@@ -60,7 +61,8 @@ func withLeader(ctx context.Context, method string, req, reply any, cc *grpc.Cli
 	ctx = clientv3.WithRequireLeader(ctx)
 	for try := 1; ; try++ {
 		err := normalizeStopped(invoke(ctx, method, req, reply, cc, opts...))
-		if err == nil || !errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader) || try == maxLeaderAttempts {
+		leaderless := errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader)
+		if retry := errors.Is(err, errStalled) || leaderless && try < maxLeaderAttempts; !retry {
 			return err
 		}
 		if try%2 == 0 && backoff.Sleep(ctx, leaderRetryInterval) != nil {

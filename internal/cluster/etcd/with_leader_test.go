@@ -3,6 +3,7 @@ package etcd
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -17,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
-// TestWithLeader checks that a call is retried only if it reached a member without a leader.
+// TestWithLeader checks that a call is retried only if it reached a leaderless or stalled member.
 func TestWithLeader(t *testing.T) {
 	other := errors.New("other")
 	for name, c := range map[string]struct {
@@ -30,6 +31,7 @@ func TestWithLeader(t *testing.T) {
 		"third member has a leader": {"/etcdserverpb.KV/Range", []error{rpctypes.ErrGRPCNoLeader, rpctypes.ErrGRPCNoLeader, nil}, nil, 3},
 		"lease grant":               {"/etcdserverpb.Lease/LeaseGrant", []error{rpctypes.ErrGRPCNoLeader, nil}, nil, 2},
 		"no member has a leader":    {"/etcdserverpb.KV/Range", nil, rpctypes.ErrGRPCNoLeader, maxLeaderAttempts},
+		"all members stall":         {"/etcdserverpb.KV/Txn", append(slices.Repeat([]error{errStalled}, 11), nil), nil, 12},
 		"outcome unknown":           {"/etcdserverpb.KV/Txn", []error{rpctypes.ErrGRPCTimeoutDueToLeaderFail}, rpctypes.ErrGRPCTimeoutDueToLeaderFail, 1},
 		"raft node stopped":         {"/etcdserverpb.KV/Range", []error{status.Error(codes.Unknown, "raft: stopped")}, rpctypes.ErrGRPCStopped, 1},
 		"member removed":            {"/etcdserverpb.KV/Txn", []error{status.Error(codes.Unknown, "raft proposal dropped")}, rpctypes.ErrGRPCStopped, 1},
