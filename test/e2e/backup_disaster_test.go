@@ -221,3 +221,14 @@ func TestBackupDisaster(t *testing.T) {
 		return err
 	})
 }
+
+// A restore must not report success for a workload that cannot start.
+func TestRestoreOfFailingApp(t *testing.T) {
+	t.Parallel()
+	harness.NeedRoot(t)
+	c := newBackupCluster(t, devcluster.Options{Servers: 1, Netns: true})
+	c.do("app run broken --no-wait --entrypoint /missing", harness.Program(t))
+	c.job("create app/broken")
+	c.fails("backup restore app/broken --as copy", "the workload has not started")
+	c.job("restore app/broken --as stopped --stopped")
+}

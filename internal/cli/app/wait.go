@@ -49,6 +49,16 @@ func FollowDeployment(
 	return w.run(ctx, sess, c)
 }
 
+// AwaitStart is like Follow, but does not wait for a job to end or for a dependency to appear.
+func AwaitStart(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait) error {
+	w := &appWait{name: name, flags: wait, onlyStart: true}
+	v, err := w.run(ctx, sess, c)
+	if err == nil && v.GetApp().GetWaitingFor() != "" {
+		sess.Warn([]string{progressLine(v)})
+	}
+	return err
+}
+
 func (w *appWait) run(ctx context.Context, sess *session.Session, c *client.Client) (*argonv1.AppView, error) {
 	p := sess.StartProgress("waiting for " + w.name)
 	w.started, w.changed = time.Now(), time.Now()
@@ -81,6 +91,7 @@ type appWait struct {
 	revision         uint32
 	flags            cliflag.Wait
 	deployment       bool // See FollowDeployment.
+	onlyStart        bool // See AwaitStart.
 	started, changed time.Time
 	lastProgress     string
 	// failingSince is when an instance was first seen in the failed state.
@@ -114,6 +125,9 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 		if r.GetFailure() != "" && r.GetRevision() >= w.revision {
 			return false, fmt.Errorf("%s %s: update failed, rolling back: %s (see `argon app logs %s`)", noun, w.name, r.GetFailure(), w.name)
 		}
+	}
+	if w.onlyStart && (g.GetSpec().GetJob() != nil || g.GetWaitingFor() != "") {
+		return true, nil
 	}
 	if w.flags.NoWait || w.isStable(v, now) {
 		if v.GetFailed() > 0 && g.GetRunEnded() != nil {

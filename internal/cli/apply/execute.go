@@ -165,7 +165,7 @@ func awaitAll(
 	for _, d := range plan.GetResources() {
 		switch name := d.GetName(); {
 		case d.GetKind() == "machine":
-			failure = sess.LastError(failure, awaitMachine(ctx, sess, c, name, wait))
+			failure = sess.LastError(failure, machine.AwaitStart(ctx, sess, c, name, wait))
 		case d.GetKind() != "app":
 		case failure != nil && awaitsDependency(ctx, c, name): // The dependency may be the failed app.
 		default:
@@ -186,15 +186,4 @@ func awaitAll(
 func awaitsDependency(ctx context.Context, c *client.Client, name string) bool {
 	res, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: name})
 	return err == nil && res.GetApp().GetApp().GetWaitingFor() != ""
-}
-
-func awaitMachine(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait) error {
-	res, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: name})
-	if err != nil || res.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
-		return err
-	}
-	line := sess.StartProgress("machine " + name)
-	defer line.Stop()
-	_, err = machine.Follow(ctx, c, name, wait, machine.UntilRunning(), line.Set)
-	return err
 }

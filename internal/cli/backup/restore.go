@@ -10,12 +10,16 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cli/app"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/machine"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/store"
+	"github.com/argon-cluster/argon/internal/control/backups"
 )
 
 func restoreCommand(sess *session.Session) *cobra.Command {
@@ -43,9 +47,31 @@ free. A copy gets new addresses.
 		if err != nil {
 			return err
 		}
-		return follow.one(ctx, c, res.GetJob())
+		if err := follow.one(ctx, c, res.GetJob()); err != nil || follow.NoWait {
+			return err
+		}
+		if err := awaitStart(ctx, sess, res.GetJob().GetSubject(), follow.Wait); err != nil {
+			return fmt.Errorf("the backup was restored, but the workload has not started: %w", err)
+		}
+		return nil
 	})
 	return cmd
+}
+
+// awaitStart waits for a restored workload, which need not be in the session's project.
+func awaitStart(ctx context.Context, sess *session.Session, subject *argonv1.BackupSubject, wait cliflag.Wait) error {
+	c, err := sess.DialProject(subject.GetProject())
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	switch subject.GetKind() {
+	case catalog.KindMachine:
+		return machine.AwaitStart(ctx, sess, c, subject.GetName(), wait)
+	case catalog.KindApp, backups.KindShare:
+		return app.AwaitStart(ctx, sess, c, subject.GetName(), wait)
+	}
+	return nil
 }
 
 func recoverCommand(sess *session.Session) *cobra.Command {

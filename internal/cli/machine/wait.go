@@ -53,6 +53,18 @@ func waitAndPrint(ctx context.Context, sess *session.Session, c *client.Client, 
 	return printMachine(sess, f, v)
 }
 
+// AwaitStart waits until a machine runs, unless it is not meant to run.
+func AwaitStart(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait) error {
+	res, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: name})
+	if err != nil || res.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		return err
+	}
+	line := sess.StartProgress("machine " + name)
+	defer line.Stop()
+	_, err = Follow(ctx, c, name, wait, UntilRunning(), line.Set)
+	return err
+}
+
 // Follow watches a machine until it reaches the goal. It returns an error if the machine keeps
 // failing, makes no progress, has its desired state changed, or exceeds the timeout.
 func Follow(ctx context.Context, c *client.Client, name string, wait cliflag.Wait, want waitGoal, say func(string)) (v *argonv1.MachineView, err error) {

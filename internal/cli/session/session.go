@@ -59,11 +59,16 @@ func (s *Session) Prepare(cmd *cobra.Command) error {
 // Dial creates a client from the connection flags.
 func (s *Session) Dial() (c *client.Client, err error) {
 	if !s.allProjects {
-		return s.dial(s.Project, command.HintInterceptor{})
+		return s.DialProject(s.Project)
 	}
 	return s.dial("", command.HintInterceptor{}, acrossProjects(func(ctx context.Context) (*argonv1.WhoAmIResponse, error) {
 		return c.Auth.WhoAmI(ctx, &argonv1.WhoAmIRequest{})
 	}))
+}
+
+// DialProject is like Dial, but the client acts in the given project.
+func (s *Session) DialProject(project string) (*client.Client, error) {
+	return s.dial(project, command.HintInterceptor{})
 }
 
 func (s *Session) dial(project string, interceptors ...connect.Interceptor) (*client.Client, error) {
