@@ -1,10 +1,12 @@
 package backupjob
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -152,5 +154,24 @@ func TestRestoreWarnsOfNewerShare(t *testing.T) {
 	p.noteOtherShares(st, &argonv1.MachineSpec{Shares: []*argonv1.ShareMount{{Name: "home"}}})
 	if len(p.notes) != 1 {
 		t.Errorf("got the notes %q, want one about the share", p.notes)
+	}
+}
+
+func TestRestoreOfSeveralInstancesWarnsOfRuleByAddress(t *testing.T) {
+	st, p := catalog.NewState(), planOver(nil)
+	n, rule := &argonv1.Network{}, &argonv1.FirewallRule{}
+	if err := errors.Join(
+		prototext.Unmarshal([]byte(`meta {id: "n" name: "n"} spec {overlay {subnets: "10.1.0.0/24"}}`), n),
+		prototext.Unmarshal([]byte(`meta {id: "r" name: "r"} spec {network_id: "n" from {subnet: "10.1.0.8/30"}}`), rule),
+	); err != nil {
+		t.Fatal(err)
+	}
+	st.Networks.Put("n", n)
+	st.Firewall.Put("r", rule)
+	for notes, instances := range [][]*argonv1.Machine{{{}}, {{}, {}}} {
+		p.succeedAddresses(st, "n", instances, nil)
+		if len(p.notes) != notes {
+			t.Errorf("%d instances: got the notes %q, want %d", len(instances), p.notes, notes)
+		}
 	}
 }
