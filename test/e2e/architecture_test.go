@@ -76,7 +76,8 @@ func (a foreignMachine) runDebian() []string {
 	w := a.Watch(8080, a.s)
 	awaitBoot(a.Cluster, w, 1)
 	a.T.Logf("booted in %v", time.Since(began))
-	if !a.Console(a.s, a.name).Succeeds("[ $(uname -m) = " + a.name + " ] && grep -qi cidata /dev/vdb") {
+	const seed = "/dev/$(grep -l seed /sys/block/vd?/serial | cut -d/ -f4)"
+	if !a.Console(a.s, a.name).Succeeds("[ $(uname -m) = " + a.name + " ] && grep -qi cidata " + seed) {
 		a.T.Error("the guest has another architecture, or no cloud-init seed")
 	}
 	hotplug := a.hotplug()
@@ -84,14 +85,12 @@ func (a foreignMachine) runDebian() []string {
 
 	a.Healthy(a.s, a.name)
 	home := a.ByName(a.Running(a.s, a.name))
-	if err := home.Kill(a.T.Context()); err != nil {
-		a.T.Fatal(err)
-	}
+	must(a.T, home.Kill(a.T.Context()))
+	defer func() { // The next architecture needs the server, even if this one fails.
+		must(a.T, home.Start(a.T.Context()))
+		a.Alive(a.s, home)
+	}()
 	awaitBoot(a.Cluster, w, 2)
-	if err := home.Start(a.T.Context()); err != nil {
-		a.T.Fatal(err)
-	}
-	a.Alive(a.s, home)
 	return []string{booted, "yes", migration, hotplug}
 }
 
