@@ -125,6 +125,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	cfg.GRPCAdditionalServerOptions = append(limits,
 		grpc.ChainStreamInterceptor(endStreams(streams), steering.stream),
 		grpc.StaticStreamWindowSize(etcdWindow), grpc.StaticConnWindowSize(etcdWindow),
+		grpc.WaitForHandlers(true),
 	)
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.Interceptors...)
 	stalls := newStallGuard()
@@ -161,6 +162,10 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	if c.Started != nil {
 		c.Started.Store(s)
 	}
+	e.Server.GoAttach(func() { // etcd waits for this function before it closes its database.
+		<-e.Server.StoppingNotify()
+		s.stopClients()
+	})
 	go s.watch(log)
 	s.background.Go(func() { stalls.run(streams, e.Server, log) })
 	if err := s.useDataNetwork(streams, c, clients, log); err != nil {
@@ -227,14 +232,20 @@ func (s *Server) closeEmbedded() {
 		return
 	case <-time.After(drainTimeout):
 	}
-	if clients := s.clients.Load(); clients != nil {
-		clients.Stop()
-	}
+	s.stopClients()
 	select {
 	case <-closed:
 	case <-time.After(2 * s.Embedded.Server.Cfg.ElectionTimeout()): // Raft abandons a transfer after one timeout.
 		s.Embedded.Server.HardStop()
 		<-closed
+	}
+}
+
+// stopClients closes the client port, and waits for its handlers. A handler that outlived etcd's database would
+// crash the daemon.
+func (s *Server) stopClients() {
+	if clients := s.clients.Load(); clients != nil {
+		clients.Stop()
 	}
 }
 
