@@ -258,6 +258,9 @@ func (d *debian) consistent(t *testing.T) int64 {
 // losesServer kills the machine's server while an external client commits numbered transactions.
 func (d *debian) losesServer(t *testing.T) {
 	other, db := d.connectRemotely(), d.db
+	if d.machines > 1 { // If the client machine failed over too, its boot would starve the database's recovery.
+		d.c.Argon(other, "machine", "stop", "app", "--force")
+	}
 	db.prepare()
 	stop := db.write()
 	d.c.Eventually("fifty transactions are confirmed", func() bool { return db.confirmed.Load() >= 50 })
