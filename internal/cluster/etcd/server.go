@@ -128,18 +128,19 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		grpc.WaitForHandlers(true),
 	)
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.Interceptors...)
-	stalls := newStallGuard()
+	isCatalog := c.Services != nil
+	stalls := newStallGuard(isCatalog)
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions,
 		grpc.ChainUnaryInterceptor(stalls.unary), grpc.ChainStreamInterceptor(stalls.stream))
 	queue := queueWrites()
 	clients := make(chan *grpc.Server, 1)
 	cfg.ServiceRegister = func(server *grpc.Server) { // etcd calls this once, after it has registered its own services.
-		if c.Services != nil {
+		if isCatalog {
 			c.Services(server)
 		}
 		clients <- server
 	}
-	if c.Services != nil {
+	if isCatalog {
 		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, grpc.ChainUnaryInterceptor(queue))
 	}
 	e, peers, err := startEmbedded(cfg, c.Pending, log)
@@ -155,7 +156,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		return nil, fmt.Errorf("start etcd in %s: %w", c.Data, err)
 	}
 	s := &Server{Embedded: e, peers: peers, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
-	if c.Services != nil {
+	if isCatalog {
 		s.Local, s.Leases = catalog.NewStore(localClient(streams, e.Server, queue)), v3rpc.NewQuotaLeaseServer(e.Server)
 	}
 	started.Store(s)

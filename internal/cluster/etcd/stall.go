@@ -44,15 +44,18 @@ type raftMember interface {
 // stallGuard rejects and ends the calls that require a leader while the member is stalled. It is safe for
 // concurrent use.
 type stallGuard struct {
+	// repeatableTxns is set if the clients can determine the outcome of an interrupted transaction.
+	repeatableTxns bool
+
 	mu sync.Mutex
 	// healthy is canceled when the member stalls, and is replaced when the member recovers.
 	healthy context.Context
 	cancel  context.CancelFunc
 }
 
-func newStallGuard() *stallGuard {
+func newStallGuard(repeatableTxns bool) *stallGuard {
 	healthy, cancel := context.WithCancel(context.Background())
-	return &stallGuard{healthy: healthy, cancel: cancel}
+	return &stallGuard{repeatableTxns: repeatableTxns, healthy: healthy, cancel: cancel}
 }
 
 // run probes the member until ctx is done. A member that is slow but still applies entries is not stalled, because
@@ -97,7 +100,8 @@ func (g *stallGuard) setStalled(stalled bool) bool {
 	return true
 }
 
-// serve runs a call. It returns rejected if the member is stalled, and interrupted if the member stalls during the call.
+// serve runs a call, or returns rejected if the member is stalled. If the member stalls during the call, serve ends
+// the call with the error interrupted, unless that is nil.
 func (g *stallGuard) serve(ctx context.Context, rejected, interrupted error, call func(context.Context) error) error {
 	if len(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)) == 0 {
 		return call(ctx)
@@ -107,6 +111,9 @@ func (g *stallGuard) serve(ctx context.Context, rejected, interrupted error, cal
 	g.mu.Unlock()
 	if healthy.Err() != nil {
 		return rejected
+	}
+	if interrupted == nil {
+		return call(ctx)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -118,11 +125,18 @@ func (g *stallGuard) serve(ctx context.Context, rejected, interrupted error, cal
 	return err
 }
 
-// unary is a grpc.UnaryServerInterceptor. An interrupted write may have been proposed, as on a member that stops.
+// unary is a grpc.UnaryServerInterceptor. It interrupts only the requests that clients repeat. Any other request
+// may still succeed, if the member is merely slow.
 func (g *stallGuard) unary(
 	ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
 ) (res any, err error) {
-	err = g.serve(ctx, errStalled, rpctypes.ErrGRPCStopped, func(ctx context.Context) error {
+	_, isRead := req.(*etcdserverpb.RangeRequest)
+	_, isTxn := req.(*etcdserverpb.TxnRequest)
+	var interrupted error
+	if isRead || isTxn && g.repeatableTxns {
+		interrupted = rpctypes.ErrGRPCStopped
+	}
+	err = g.serve(ctx, errStalled, interrupted, func(ctx context.Context) error {
 		res, err = handler(ctx, req)
 		return err
 	})

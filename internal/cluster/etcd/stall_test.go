@@ -36,7 +36,7 @@ func (m *fakeMember) LinearizableReadNotify(ctx context.Context) error {
 
 func TestStallGuard(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		guard, member := newStallGuard(), new(fakeMember)
+		guard, member := newStallGuard(false), new(fakeMember)
 		go guard.run(t.Context(), member, slog.New(slog.DiscardHandler))
 		ctx := metadata.NewIncomingContext(t.Context(),
 			metadata.Pairs(rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
@@ -47,10 +47,13 @@ func TestStallGuard(t *testing.T) {
 			}
 			return ctx.Err()
 		}
-		request := func() error {
-			_, err := guard.unary(ctx, nil, nil, func(ctx context.Context, _ any) (any, error) { return nil, work(ctx) })
-			return err
+		unary := func(req any) func() error {
+			return func() error {
+				_, err := guard.unary(ctx, req, nil, func(c context.Context, _ any) (any, error) { return nil, work(c) })
+				return err
+			}
 		}
+		read, write := unary(&etcdserverpb.RangeRequest{}), unary(&etcdserverpb.TxnRequest{})
 		stream := func(method string) func() error {
 			return func() error {
 				return guard.stream(nil, StreamWithContext(ctx, nil), &grpc.StreamServerInfo{FullMethod: method},
@@ -65,12 +68,14 @@ func TestStallGuard(t *testing.T) {
 			call         func() error
 			want         error
 		}{
-			{"request to a slow member", true, false, request, nil},
-			{"request in flight", true, true, request, rpctypes.ErrGRPCStopped},
-			{"request to a stalled member", true, true, request, errStalled},
+			{"request to a slow member", true, false, read, nil},
+			{"read in flight", true, true, read, rpctypes.ErrGRPCStopped},
+			{"request to a stalled member", true, true, write, errStalled},
 			{"lease renewal at a stalled member", true, true, renew, nil},
 			{"lease renewal during recovery", false, false, renew, nil},
-			{"request after recovery", false, false, request, nil},
+			{"request after recovery", false, false, read, nil},
+			{"write in flight", true, true, write, nil},
+			{"second recovery", false, false, renew, nil},
 			{"open watch", true, true, watch, rpctypes.ErrGRPCNoLeader},
 		} {
 			member.behind.Store(step.behind)
