@@ -482,7 +482,10 @@ func TestRestoreCoversRulesOfOtherMachines(t *testing.T) {
 	address := w.machineNamed("db").GetSpec().GetNetworks()[0].GetAddresses()[0]
 	w.addRule(shop, "by-address", "default", "DENY", fmt.Sprintf(`, "egress": true, "to": [{"subnet": %q}]`, address))
 	w.run(shop, "RestoreBackup", `{"name": "machine/db", "newName": "copy"}`)
-	if rule := shop.ok("GetFirewallRule", `{"name": "by-address"}`); !rule.has(w.machineNamed("copy").GetMeta().GetId()) {
-		t.Errorf("got %s, want a rule that covers the copy", rule)
+	shop.ok("CopyMachine", `{"name": "db", "copy": "clone", "stopped": true}`)
+	for _, name := range []string{"copy", "clone"} {
+		if rule := shop.ok("GetFirewallRule", `{"name": "by-address"}`); !rule.has(w.machineNamed(name).GetMeta().GetId()) {
+			t.Errorf("got %s, want a rule that covers the %s", rule, name)
+		}
 	}
 }

@@ -41,6 +41,28 @@ func PeerSubnets(side []*argonv1.FirewallPeer) (list []netip.Prefix) {
 	return list
 }
 
+// PartialSubnets returns the subnets in a firewall rule that cover some, but not all, of one of the network's
+// subnets. They select machines by address, so they may not match a machine's clone or replacement.
+func PartialSubnets(s *argonv1.FirewallRuleSpec, n *argonv1.Network) []netip.Prefix {
+	return slices.DeleteFunc(PeerSubnets(Peers(s)), func(peer netip.Prefix) bool {
+		return !slices.ContainsFunc(Subnets(n), func(whole netip.Prefix) bool {
+			return whole.Overlaps(peer) && whole.Bits() < peer.Bits()
+		})
+	})
+}
+
+// HasAddressIn reports whether one of a machine's NICs has an address in a subnet.
+func HasAddressIn(m *argonv1.Machine, subnet netip.Prefix) bool {
+	for _, nic := range m.GetSpec().GetNetworks() {
+		for _, text := range nic.GetAddresses() {
+			if address, err := netip.ParseAddr(text); err == nil && subnet.Contains(address) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // PendingInstance returns the value that a firewall rule holds in place of the ID of an instance that does
 // not exist. The controller updates the rule in the transactions that create and delete the instance.
 func PendingInstance(appID, instance string) string { return appID + "/" + instance }

@@ -196,11 +196,11 @@ func (p *plan) succeedAddresses(
 		if !st.Owns(rule) || !record.Denies(rule.GetSpec()) {
 			continue
 		}
-		for _, denied := range record.PeerSubnets(record.Peers(rule.GetSpec())) {
-			if !isPartOf(n, denied) || hasAddressIn(restored[0], denied) {
+		for _, denied := range record.PartialSubnets(rule.GetSpec(), n) {
+			if record.HasAddressIn(restored[0], denied) {
 				continue
 			}
-			matched := hasAddressIn(p.definition.GetMachine(), denied) || hasAddressIn(p.old.Machine, denied)
+			matched := record.HasAddressIn(p.definition.GetMachine(), denied) || record.HasAddressIn(p.old.Machine, denied)
 			if matched && !bridged {
 				successors[denied.String()] = restored[0].GetMeta().GetId()
 			}
@@ -210,24 +210,6 @@ func (p *plan) succeedAddresses(
 			}
 		}
 	}
-}
-
-// isPartOf reports whether a prefix covers some, but not all, of one of a network's subnets.
-func isPartOf(n *argonv1.Network, prefix netip.Prefix) bool {
-	return slices.ContainsFunc(record.Subnets(n), func(subnet netip.Prefix) bool {
-		return subnet.Overlaps(prefix) && subnet.Bits() < prefix.Bits()
-	})
-}
-
-func hasAddressIn(m *argonv1.Machine, subnet netip.Prefix) bool {
-	for _, nic := range m.GetSpec().GetNetworks() {
-		for _, text := range nic.GetAddresses() {
-			if address, err := netip.ParseAddr(text); err == nil && subnet.Contains(address) {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // matchedBy returns the restored machines whose originals matched one side of a saved rule.

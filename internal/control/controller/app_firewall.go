@@ -1,6 +1,8 @@
 package controller
 
 import (
+	"fmt"
+	"net/netip"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -28,6 +30,25 @@ func rulesOutliving(st *catalog.State, m *argonv1.Machine) []proto.Message {
 		return nil
 	}
 	return replacePeer(st, m, []string{m.GetMeta().GetId()}, pendingID(m))
+}
+
+// checkRulesCoverSurge returns an error if a firewall rule selects one of an app's instances by name or by
+// address. A surge instance would stand in for that instance without the rule.
+func checkRulesCoverSurge(st *catalog.State, g *argonv1.App) error {
+	for m := range st.InstancesOf(g.GetMeta().GetId()) {
+		names := func(p *argonv1.FirewallPeer) bool { return p.GetMachineId() == m.GetMeta().GetId() }
+		contains := func(subnet netip.Prefix) bool { return record.HasAddressIn(m, subnet) }
+		for _, id := range record.NetworksOf(m.GetSpec()) {
+			for r := range st.RulesFor(id) {
+				subnets := record.PartialSubnets(r.GetSpec(), st.Networks.Get(id))
+				if slices.ContainsFunc(record.Peers(r.GetSpec()), names) || slices.ContainsFunc(subnets, contains) {
+					return fmt.Errorf("a firewall rule selects %s by name or address: use a label instead",
+						m.GetMeta().GetName())
+				}
+			}
+		}
+	}
+	return nil
 }
 
 func pendingID(m *argonv1.Machine) string {

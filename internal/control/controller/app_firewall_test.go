@@ -58,3 +58,33 @@ func TestRuleAppliesToAFormerSingleton(t *testing.T) {
 		t.Errorf("the rule names %v, want the first instance", to)
 	}
 }
+
+func TestUpdateStartsNoInstanceThatEscapesARule(t *testing.T) {
+	subnet := func(text string) *argonv1.FirewallPeer {
+		return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Subnet{Subnet: text}}
+	}
+	for name, wantHealthy := range map[string]int{"name": 1, "address": 1, "whole network": 2} {
+		t.Run(name, func(t *testing.T) {
+			g := webApp()
+			g.Spec.Instances, g.Spec.Template.Networks = 1, []*argonv1.NetworkInterface{{NetworkId: "default"}}
+			r := newAppCluster(t, g, "a")
+			r.Servers.Get("a").Capabilities = append(r.Servers.Get("a").Capabilities, record.CapNetworks)
+			r.settle()
+			m := catalog.Named(&r.Machines, "web-1")
+			peer := map[string]*argonv1.FirewallPeer{
+				"name":          record.MachinePeer(m.GetMeta().GetId()),
+				"address":       subnet(m.GetSpec().GetNetworks()[0].GetAddresses()[0] + "/32"),
+				"whole network": subnet("10.7.0.0/16"),
+			}[name]
+			spec := &argonv1.FirewallRuleSpec{NetworkId: "default", From: []*argonv1.FirewallPeer{peer}}
+			r.Firewall.Put("deny", &argonv1.FirewallRule{Meta: meta("deny"), Spec: spec})
+			r.Apps.Put("g", updated(r.Apps.Get("g"), "new"))
+			r.Relink()
+			r.advance(time.Minute)
+			r.expectRunning("new", 1)
+			if r.maxHealthy != wantHealthy {
+				t.Errorf("%d instances ran at once, want %d", r.maxHealthy, wantHealthy)
+			}
+		})
+	}
+}

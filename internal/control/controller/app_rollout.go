@@ -56,7 +56,7 @@ func (p *Planner) surge(g *argonv1.App, regular []*argonv1.Machine, m *argonv1.M
 // the instance is required, and otherwise continues in stop-first order.
 func (p *Planner) createSurge(g *argonv1.App, required bool) surgeState {
 	var problem string
-	if err := p.checkSurgeFits(g); err != nil {
+	if err := p.checkSurge(g); err != nil {
 		problem = err.Error()
 	} else if problem = p.createInstance(g, apps.Slot{Number: apps.SurgeNumber(g.GetSpec())}); problem == "" {
 		return surgeState{pending: true}
@@ -68,9 +68,12 @@ func (p *Planner) createSurge(g *argonv1.App, required bool) surgeState {
 	return surgeState{pending: true, problem: "cannot start an additional instance for the start-first update: " + problem}
 }
 
-// checkSurgeFits returns an error if one more instance would exceed the project's quota, or could
-// run only by preempting another workload.
-func (p *Planner) checkSurgeFits(g *argonv1.App) error {
+// checkSurge returns an error if one more instance would escape a firewall rule, would exceed the project's
+// quota, or could run only by preempting another workload.
+func (p *Planner) checkSurge(g *argonv1.App) error {
+	if err := checkRulesCoverSurge(p.st, g); err != nil {
+		return err
+	}
 	template, project := g.GetSpec().GetTemplate(), g.GetMeta().GetProject()
 	if quota := p.st.ProjectByKey(project).GetSpec().GetQuota(); quota != nil {
 		usage := tenancy.UsageOf(p.st.InProjectOf(g))

@@ -51,16 +51,31 @@ func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID 
 	return nil
 }
 
-// InheritDenyRules adds a clone to the deny rules that name its source. The clone must be in txn.
+// InheritDenyRules adds a clone to the deny rules that select its source by name or, in an overlay, by address.
+// The clone must be in txn.
 func InheritDenyRules(st *catalog.State, txn *catalog.Txn, source, clone *argonv1.Machine) error {
 	st, _ = txn.Preview(st)
 	s := Successors{source.GetMeta().GetId(): clone.GetMeta().GetId()}
 	for _, id := range record.NetworksOf(clone.GetSpec()) {
+		if n := st.Networks.Get(id); n.GetSpec().GetOverlay() != nil {
+			s.addAddresses(st, n, source, clone)
+		}
 		if err := s.InheritRules(st, txn, id, false); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// addAddresses makes a clone the successor of the subnets by which a network's rules select only its source.
+func (s Successors) addAddresses(st *catalog.State, n *argonv1.Network, source, clone *argonv1.Machine) {
+	for rule := range st.RulesFor(n.GetMeta().GetId()) {
+		for _, subnet := range record.PartialSubnets(rule.GetSpec(), n) {
+			if record.HasAddressIn(source, subnet) && !record.HasAddressIn(clone, subnet) {
+				s[subnet.String()] = clone.GetMeta().GetId()
+			}
+		}
+	}
 }
 
 // JoinsNetwork reports whether next has a NIC in a network, or in user mode, where current has none.
