@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/hypervisor/qemu"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -24,7 +25,7 @@ func BenchmarkInGuest(b *testing.B) {
 	targets = append(targets, earlierVolume(b, 2)...)
 	args := []string{
 		"-nodefaults", "-display", "none", "-serial", "stdio", "-m", "1G",
-		"-accel", "tcg", "-cpu", "max,la57=off,erms=off,fsrm=off",
+		"-accel", "tcg", "-cpu", qemu.EmulatedCPU,
 		"-drive", "if=none,id=root,format=raw,snapshot=on,file=" + harness.FioImage(b), "-device", "virtio-blk-pci,drive=root",
 	}
 	g := &guest{}

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/hypervisor/qemu"
 )
 
 const (
@@ -91,14 +93,14 @@ func (h DebianHost) arguments(t testing.TB, script string) []string {
 	if err != nil || len(images) != 1 {
 		t.Fatalf("want exactly one kernel in %s, got %v, %v", kernel, images, err)
 	}
-	qemu := []string{
-		"-accel", "tcg,thread=single", "-cpu", "max,la57=off,erms=off,fsrm=off", "-m", "2048",
+	emulator := []string{
+		"-accel", "tcg,thread=single", "-cpu", qemu.EmulatedCPU, "-m", "2048",
 		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio", "-kernel", images[0], "-initrd", initial,
 		"-append", "console=ttyS0 loglevel=2 panic=-1 mitigations=off random.trust_cpu=on no_timer_check " +
 			"cryptomgr.notests intel_iommu=on iommu=pt",
 	}
 	if !h.RealTime {
-		qemu = append(qemu, "-icount", "shift=0,sleep=off")
+		emulator = append(emulator, "-icount", "shift=0,sleep=off")
 	}
-	return append(qemu, h.Hardware...)
+	return append(emulator, h.Hardware...)
 }

@@ -46,16 +46,13 @@ func (s *Session) StartProgress(text string) *output.Progress { return output.Ne
 func (s *Session) ForEach(names []string, done string, do func(name string) error) (last error) {
 	for _, name := range names {
 		err := do(name)
-		switch {
-		case errors.Is(err, context.Canceled):
+		if errors.Is(err, context.Canceled) {
 			return err
-		case err == nil:
-			fmt.Fprintf(s.Out, done+"\n", name)
-			continue
-		case last != nil:
-			s.PrintError(last)
 		}
-		last = err
+		if err == nil {
+			fmt.Fprintf(s.Out, done+"\n", name)
+		}
+		last = s.LastError(last, err)
 	}
 	return last
 }

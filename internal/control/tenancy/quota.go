@@ -127,6 +127,9 @@ func (u *Usage) addApp(st *catalog.State, g *argonv1.App, total, concurrent uint
 	}
 	layer := func(s *argonv1.MachineSpec) uint64 { return s.GetContainer().GetWritableLayerBytes() }
 	u.addStorage(peak(st, g, concurrent, layer), 1)
+	if len(g.GetSpec().GetVolumes()) == 0 {
+		return
+	}
 	numbers := instanceNumbers(st, g, total)
 	for _, want := range apps.DistinctVolumes(g.GetSpec().GetVolumes()) {
 		for _, n := range numbers {

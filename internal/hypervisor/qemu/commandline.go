@@ -227,14 +227,16 @@ func seedNode(s hypervisor.Spec) string {
 	return "driver=file,node-name=seed,read-only=on,filename=" + escape(s.Seed)
 }
 
+// EmulatedCPU is the CPU model of an emulated x86 guest. It lacks five-level page tables, which make emulation
+// slower. With ERMS and FSRM, a guest would copy memory with REP MOVSB, which TCG emulates one byte at a time.
+const EmulatedCPU = "max,la57=off,erms=off,fsrm=off"
+
 func accelArgs(a hypervisor.Acceleration, p hypervisor.Processor) []string {
 	if a == hypervisor.KVM {
 		return []string{"-accel", "kvm", "-cpu", processor(p)}
 	}
-	// Disable five-level page tables, which have no benefit here and make emulation slower. With ERMS and FSRM,
-	// a guest would copy memory with REP MOVSB, which TCG emulates one byte at a time.
-	const model = "max,la57=off,erms=off,fsrm=off"
-	return []string{"-accel", fmt.Sprintf("tcg,thread=multi,tb-size=%d", hypervisor.TranslationBytes>>20), "-cpu", model}
+	accel := fmt.Sprintf("tcg,thread=multi,tb-size=%d", hypervisor.TranslationBytes>>20)
+	return []string{"-accel", accel, "-cpu", EmulatedCPU}
 }
 
 // networkArgs gives each NIC its own QEMU user-mode network, which has outbound access unless
