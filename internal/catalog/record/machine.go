@@ -43,6 +43,9 @@ func PausedByRequest(m *argonv1.Machine) bool {
 	return m.GetRun().GetPaused() && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_PAUSED && observedNow(m)
 }
 
+// Started reports whether a machine is running, or has been paused by a user since its start.
+func Started(m *argonv1.Machine) bool { return Running(m) || PausedByRequest(m) }
+
 // Healthy reports whether an instance is running, passes any health check, and is not leaving its
 // server.
 func Healthy(m *argonv1.Machine) bool {

@@ -52,7 +52,8 @@ func unpauseCommand(sess *session.Session) *cobra.Command {
 		if _, err := c.Machines.UnpauseMachine(ctx, &argonv1.UnpauseMachineRequest{Name: args[0]}); err != nil {
 			return err
 		}
-		return waitAndPrint(ctx, sess, c, args[0], wait, UntilRunning(), *f)
+		unpaused := waitGoal{record.Running, argonv1.DesiredState_DESIRED_STATE_RUNNING}
+		return waitAndPrint(ctx, sess, c, args[0], wait, unpaused, *f)
 	})
 	return cmd
 }

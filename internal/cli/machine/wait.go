@@ -26,14 +26,16 @@ type waitGoal struct {
 	desired argonv1.DesiredState
 }
 
+// UntilRunning is the goal of a start. A machine that a user has paused meanwhile has reached it.
 func UntilRunning() waitGoal {
-	return waitGoal{record.Running, argonv1.DesiredState_DESIRED_STATE_RUNNING}
+	return waitGoal{record.Started, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }
 
 // untilRestarted is like UntilRunning, but also waits until the machine has been assigned to a
 // server again. That is the case once its epoch is greater than the "placement" argument.
 func untilRestarted(placement uint64) waitGoal {
-	return waitGoal{func(m *argonv1.Machine) bool { return m.GetAssignment().GetEpoch() > placement && record.Running(m) }, argonv1.DesiredState_DESIRED_STATE_RUNNING}
+	restarted := func(m *argonv1.Machine) bool { return m.GetAssignment().GetEpoch() > placement && record.Started(m) }
+	return waitGoal{restarted, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }
 
 func untilStopped() waitGoal { return waitGoal{isStopped, argonv1.DesiredState_DESIRED_STATE_STOPPED} }

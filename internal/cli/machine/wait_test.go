@@ -30,6 +30,7 @@ func TestWaitForMachine(t *testing.T) {
 		pending  = argonv1.MachineState_MACHINE_STATE_PENDING
 		starting = argonv1.MachineState_MACHINE_STATE_STARTING
 		running  = argonv1.MachineState_MACHINE_STATE_RUNNING
+		paused   = argonv1.MachineState_MACHINE_STATE_PAUSED
 		failed   = argonv1.MachineState_MACHINE_STATE_FAILED
 		stopping = argonv1.MachineState_MACHINE_STATE_STOPPING
 	)
@@ -58,6 +59,10 @@ func TestWaitForMachine(t *testing.T) {
 		says  string // expected error; if empty, the last observation reaches the goal
 	}{
 		{"runs", cliflag.Wait{}, UntilRunning(), []look{{0, is(pending, "")}, {1, is(running, "")}}, ""},
+		{"paused by a user", cliflag.Wait{}, UntilRunning(), []look{
+			{0, is(paused, "a disk is full")},
+			{1, is(paused, "", func(v *argonv1.MachineView) { v.Machine.Run.Paused = true })},
+		}, ""},
 		{"slow image copy", cliflag.Wait{}, UntilRunning(), []look{
 			{0, is(pending, "volume web is still being created", copied("1 %"))},
 			{110, is(pending, "volume web is still being created", copied("2 %"))},

@@ -34,7 +34,7 @@ func (p *Simulation) Outcome() Outcome {
 	var o Outcome
 	for m := range p.State.Machines.Values() {
 		switch {
-		case p.alive(m.GetAssignment().GetServerId()) && (record.Running(m) || record.PausedByRequest(m)):
+		case p.alive(m.GetAssignment().GetServerId()) && record.Started(m):
 			o.Running++
 		case record.ToRun(m):
 			o.Waiting = append(o.Waiting, m)

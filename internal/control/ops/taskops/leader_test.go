@@ -32,6 +32,7 @@ func TestDetachedOutcomes(t *testing.T) {
 	}{
 		{argonv1connect.MachineServiceStartMachineProcedure, running, `run{desired:DESIRED_STATE_RUNNING}`},
 		{argonv1connect.MachineServiceStartMachineProcedure, failed, `run{desired:DESIRED_STATE_RUNNING} status{state:MACHINE_STATE_FAILED}`},
+		{argonv1connect.MachineServiceStartMachineProcedure, succeeded, `run{desired:DESIRED_STATE_RUNNING paused:true} status{state:MACHINE_STATE_PAUSED}`},
 		{argonv1connect.MachineServiceStartMachineProcedure, canceled, `run{desired:DESIRED_STATE_STOPPED}`},
 		{argonv1connect.MachineServiceRestartMachineProcedure, running, `run{desired:DESIRED_STATE_RUNNING} assignment{server_id:"a" epoch:1 move{from_server_id:"a" epoch:1}} status{state:MACHINE_STATE_RUNNING server_id:"a" epoch:1}`},
 		{argonv1connect.MachineServiceRestartMachineProcedure, succeeded, `assignment{server_id:"a" epoch:2} status{state:MACHINE_STATE_RUNNING server_id:"a" epoch:2}`},

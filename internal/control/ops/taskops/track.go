@@ -81,8 +81,8 @@ func trackStart(st *catalog.State, t *argonv1.Task) {
 	m := st.Machines.Get(t.GetSubjectId())
 	a, status := m.GetAssignment(), m.GetStatus()
 	switch {
-	case record.Running(m) && !record.Leaving(a):
-		end(t, succeeded, "running on server "+ops.ServerName(st, a.GetServerId()))
+	case record.Started(m) && !record.Leaving(a):
+		end(t, succeeded, record.FormatEnum(status.GetState())+" on server "+ops.ServerName(st, a.GetServerId()))
 	case !record.ToRun(m):
 		end(t, canceled, "the desired state changed to "+record.FormatEnum(m.GetRun().GetDesired()))
 	case status.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED && status.GetEpoch() >= a.GetEpoch() && !record.Leaving(a):
