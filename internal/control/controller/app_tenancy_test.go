@@ -1,10 +1,13 @@
 package controller
 
 import (
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 func TestWithdrawnGrantStartsNothing(t *testing.T) {
@@ -41,6 +44,26 @@ func TestWithdrawnGrantStartsNothing(t *testing.T) {
 				t.Errorf("after a new grant: %v", r.Apps.Get("g"))
 			}
 		})
+	}
+}
+
+func TestChangedProjectReplansItsApps(t *testing.T) {
+	g := webApp()
+	g.RequiredGrants = []argonv1.HostAccess{argonv1.HostAccess_HOST_ACCESS_CAPABILITIES}
+	r, project := newAppCluster(t, g, "a"), &argonv1.ProjectSpec{HostAccess: g.GetRequiredGrants()}
+	r.Projects.Put("default", &argonv1.Project{Meta: meta("default"), Spec: project})
+	r.settle()
+	r.unhealthy = "new"
+	r.Apps.Put("g", updated(r.Apps.Get("g"), "new"))
+	r.advance(5 * time.Second)
+
+	p := NewPlanner()
+	p.Plan(r.State, catalog.Changes{All: true}, r.now, r.seen)
+	project.HostAccess = nil
+	changed := map[catalog.Ref]struct{}{{Kind: catalog.KindProject, ID: "default"}: {}}
+	got := reasons(p.Plan(r.State, catalog.Changes{Refs: changed}, r.now, r.seen))
+	if !slices.Contains(got, "app-incomplete") {
+		t.Errorf("got the events %q, want one for the blocked update", got)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
@@ -77,6 +78,10 @@ func (t todo) changed(st *catalog.State, r catalog.Ref) {
 		t.automaticImages(st, catalog.RevisionImages(st.Apps.Get(r.ID))...)
 	case catalog.KindUsage:
 		t.add(catalog.KindUsage, r.ID)
+	case catalog.KindProject: // Its grants and quota decide whether instances may start.
+		for g := range st.In(record.ProjectKey(st.Projects.Get(r.ID).GetMeta().GetName())).Apps.InProject() {
+			t.add(catalog.KindApp, g.GetMeta().GetId())
+		}
 	}
 }
 
