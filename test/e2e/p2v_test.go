@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
@@ -74,9 +73,6 @@ func TestP2VLegacyHost(t *testing.T) {
 	}
 	importHost("--hardware", "legacy", "--last", "--stop", "systemctl stop 'postgresql*' && sync && echo u >/proc/sysrq-trigger && sleep 1", "--publish", "5432:5432")
 	stop()
-	began := time.Now()
-	run(t, "sh", "-c", ssh+" root@"+old.Address+" dd if=/dev/sda bs=4M iflag=direct >/dev/null")
-	t.Logf("a plain copy of the whole disk takes %s", time.Since(began).Round(time.Second))
 	rack.Argon(old, "machine", "stop", "old", "--force")
 
 	c.Argon(s, "machine", "start", "new")
