@@ -72,10 +72,27 @@ func (x *Txn) Put(r Record) *Txn { return x.add(r, putting) }
 // Touch adds a write of r with its content unchanged. It does nothing if the transaction already
 // changes that record.
 func (x *Txn) Touch(r Record) *Txn {
-	if c, err := changeOf(r, putting); err == nil && slices.ContainsFunc(x.changes, func(other change) bool { return other.key == c.key }) {
+	if c, err := changeOf(r, putting); err == nil && x.covers(c.key) {
 		return x
 	}
 	return x.Put(r)
+}
+
+// Require makes the transaction fail if r has changed since it was read. Unlike Touch, it writes nothing, so
+// two transactions that require the same record do not conflict. The transaction must not change r afterwards.
+func (x *Txn) Require(r Record) *Txn {
+	c, err := changeOf(r, putting)
+	if err != nil {
+		x.err = cmp.Or(x.err, err)
+	} else if !x.covers(c.key) {
+		x.changes = append(x.changes, change{what: c.what, key: c.key, guards: c.guards[:1]})
+	}
+	return x
+}
+
+// covers reports whether the transaction already changes or compares a key.
+func (x *Txn) covers(key string) bool {
+	return slices.ContainsFunc(x.changes, func(c change) bool { return c.key == key })
 }
 
 // Delete adds the deletion of a record; see Table.Delete.
@@ -120,7 +137,7 @@ func (x *Txn) SealedBy(ctx context.Context, keyID string) *Txn {
 // exempt the workloads from fencing.
 func (x *Txn) WhileLost(serverID string, revision int64) *Txn {
 	lease := leasePrefix + serverID
-	if slices.ContainsFunc(x.changes, func(c change) bool { return c.key == lease }) {
+	if x.covers(lease) {
 		return x
 	}
 	conflict := func(*mvccpb.KeyValue) error { return ErrConflict }

@@ -8,9 +8,11 @@ import (
 	"net/http/httptest"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
@@ -180,4 +182,21 @@ func TestSnapshotsArePinned(t *testing.T) {
 	byVolume.fails("was replaced", "CloneVolume", `{"name": "db", "snapshot": "s", "clone": "c"}`)
 	byVolume.fails("was replaced", "CreateVolume", `{"name": "c", "snapshotVolume": "db", "snapshot": "s"}`)
 	w.root.with(client.PinHeader, "machine/m=old").fails("was replaced", "CheckpointMachine", `{"name": "m"}`)
+}
+
+func TestWriteIsAdmittedAgainAfterItsProjectChanges(t *testing.T) {
+	w := newTenants(t)
+	w.root.in("shop").ok("CreateVolume", `{"name": "db", "sizeBytes": 1048576}`)
+	var once sync.Once
+	err := w.parts.Update(ops.WithProject(t.Context(), "shop"), func(st *catalog.State, txn *catalog.Txn) error {
+		once.Do(func() { w.root.ok("SetProject", `{"name": "shop", "spec": {"quota": {"storageBytes": 1048576}}}`) })
+		v := proto.CloneOf(catalog.Named(&st.Volumes, "db"))
+		v.SizeBytes *= 2
+		txn.Put(v)
+		return nil
+	})
+	var refusal *ops.Error
+	if !errors.As(err, &refusal) || refusal.Detail.GetReason() != ops.ReasonQuotaExceeded {
+		t.Errorf("got %v, want a refusal by the quota that was set before the commit", err)
+	}
 }

@@ -59,7 +59,8 @@ func TestChangedProjectReplansItsApps(t *testing.T) {
 
 	p := NewPlanner()
 	p.Plan(r.State, catalog.Changes{All: true}, r.now, r.seen)
-	project.HostAccess = nil
+	r.State = r.Clone()
+	r.Projects.Put("default", &argonv1.Project{Meta: meta("default"), Spec: &argonv1.ProjectSpec{}})
 	changed := map[catalog.Ref]struct{}{{Kind: catalog.KindProject, ID: "default"}: {}}
 	got := reasons(p.Plan(r.State, catalog.Changes{Refs: changed}, r.now, r.seen))
 	if !slices.Contains(got, "app-incomplete") {

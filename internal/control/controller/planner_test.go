@@ -403,6 +403,8 @@ func refOf(r proto.Message) catalog.Ref {
 		return catalog.Ref{Kind: catalog.KindApp, ID: id}
 	case *argonv1.Server:
 		return catalog.Ref{Kind: catalog.KindServer, ID: id}
+	case *argonv1.Project:
+		return catalog.Ref{Kind: catalog.KindProject, ID: id}
 	case *argonv1.Secret:
 		return catalog.Ref{Kind: catalog.KindSecret, ID: id}
 	case *argonv1.FirewallRule:

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/tidwall/btree"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -87,6 +88,9 @@ func (q *workQueue) next(st *catalog.State, changes catalog.Changes, now time.Ti
 	for r := range changes.Refs {
 		if was, is := q.last.Servers.Get(r.ID), st.Servers.Get(r.ID); r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
 			continue // Only the load changed, and records that wait for capacity are replanned in every pass anyway.
+		}
+		if r.Kind == catalog.KindProject && proto.Equal(q.last.Projects.Get(r.ID).GetSpec(), st.Projects.Get(r.ID).GetSpec()) {
+			continue // Admission rewrites the record to serialize the use of the quota.
 		}
 		// Skip the previous catalog state if the changed record is a lease. Any record that has
 		// moved off the lease's server has changed too, and is therefore queued anyway.

@@ -76,22 +76,33 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 				project.GetMeta().GetName(), humanize.IBytes(size), humanize.IBytes(tenancy.MaxDefinitionBytes))
 		}
 	}
-	quota := project.GetSpec().GetQuota()
-	if quota == nil {
-		return nil
+	if quota := project.GetSpec().GetQuota(); quota != nil {
+		grows, err := tenancy.CheckQuota(quota, tenancy.UsageOf(st), tenancy.UsageOf(next))
+		if err != nil {
+			return quotaError(project, err)
+		}
+		if grows {
+			txn.Touch(project) // Two transactions must not both use the same remainder of the quota.
+		}
 	}
-	grows, err := tenancy.CheckQuota(quota, tenancy.UsageOf(st), tenancy.UsageOf(next))
-	if grows {
-		txn.Touch(project) // Two transactions must not both use the same remainder of the quota.
+	if isStored(project) {
+		txn.Require(project) // A grant may be withdrawn, or a quota set, before the commit.
 	}
-	return quotaError(project, err)
+	return nil
 }
+
+// isStored reports whether a project has a record. The default project has none until it is changed.
+func isStored(project *argonv1.Project) bool { return project.GetMeta().GetRevision() != 0 }
 
 // AdmitAutomatic checks a transaction in which the controller changes the spec of app g. No cluster admin
 // has approved the change, so the app may keep its current privileges but gains only what a project
 // member could request.
 func AdmitAutomatic(st *catalog.State, txn *catalog.Txn, g *argonv1.App) error {
 	old, is := st.Apps.Get(g.GetMeta().GetId()), Resource{catalog.KindApp, g.GetMeta().GetName()}
+	project := st.ProjectByKey(st.Project())
+	if isStored(project) {
+		txn.Touch(project) // The controller commits only the transaction's writes, not its other conditions.
+	}
 	if tenancy.Reserved(st, old) == "" {
 		return admit(st, txn, false)
 	}
@@ -99,7 +110,7 @@ func AdmitAutomatic(st *catalog.State, txn *catalog.Txn, g *argonv1.App) error {
 	if has.GetBus() && !had.GetBus() || !containsAll(had.GetDevices(), has.GetDevices()) {
 		return Errorf(ReasonNotAllowed, "%s: only a cluster admin may manage %s", is, tenancy.Reserved(st, g))
 	}
-	if err := checkGrants(st, st.ProjectByKey(st.Project()), is, catalog.Write{Old: old, New: g}); err != nil {
+	if err := checkGrants(st, project, is, catalog.Write{Old: old, New: g}); err != nil {
 		return err
 	}
 	return admit(st, txn, true)
