@@ -156,6 +156,9 @@ func (s *Store) Remove(volumeID string, replicaID uint32) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("delete file of local volume %s: %w", volumeID, err)
 	}
+	if err := s.opts.FS.SyncDir(s.opts.Dir); err != nil { // A power cut must not bring back a file without a record.
+		return fmt.Errorf("sync %s: %w", s.opts.Dir, err)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.last, volumeID)

@@ -293,3 +293,20 @@ func TestCreateIsDurable(t *testing.T) {
 		t.Errorf("volumes after a power cut: %v, error %v", s.List(), err)
 	}
 }
+
+// Nothing would delete a volume that came back after it has left the catalog.
+func TestRemoveIsDurable(t *testing.T) {
+	fs := simfs.New(rand.New(rand.NewPCG(1, 1)))
+	o := local.Options{FS: fs, Dir: "volumes/local", Log: slog.New(slog.DiscardHandler)}
+	for range 20 { // A power cut keeps half of the unsynced changes.
+		s, err := local.Open(o)
+		if err != nil || len(s.List()) != 0 {
+			t.Fatalf("volumes after a power cut: %v, error %v", s.List(), err)
+		}
+		_, err = s.Create(volume.ReplicaSpec{VolumeID: "V", ReplicaID: 1, SizeBytes: mib})
+		if err := errors.Join(err, s.Remove("V", 1)); err != nil {
+			t.Fatal(err)
+		}
+		fs.Crash()
+	}
+}

@@ -272,6 +272,20 @@ func TestCreateAndRemove(t *testing.T) {
 	}
 }
 
+// Nothing would delete a replica that came back after it has left the catalog.
+func TestRemoveIsDurable(t *testing.T) {
+	d := newDisk(t)
+	for range 20 { // A power cut keeps half of the unsynced changes.
+		d.must(d.store.Remove("v", 1))
+		d.powerCut()
+		if list := d.store.List(); len(list) != 0 {
+			t.Fatalf("replicas after a power cut: %+v", list)
+		}
+		_, err := d.store.Create(replica.CreateSpec{VolumeID: "v", ReplicaID: 1, Size: 1 << 20})
+		d.must(err)
+	}
+}
+
 // A replica with a corrupt superblock counts as lost and can be recreated.
 func TestCreateReplacesCorruptReplica(t *testing.T) {
 	d := newDisk(t)

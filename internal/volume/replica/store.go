@@ -351,6 +351,10 @@ func (s *Store) Remove(volumeID string, replicaID uint32) error {
 		return fmt.Errorf("delete replica %d of volume %s: %w", replicaID, volumeID, err)
 	}
 	parent := path.Join(s.opts.Dir, volumeID)
+	// The caller drops the replica's record next. Nothing would delete a replica that a power cut brought back (D3).
+	if err := s.opts.FS.SyncDir(parent); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("sync %s: %w", parent, err)
+	}
 	// Remove the volume's directory with its last replica.
 	if names, err := s.opts.FS.ReadDir(parent); err == nil && len(names) == 0 {
 		return s.opts.FS.RemoveAll(parent)
