@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -234,5 +235,22 @@ func TestInstancesAreConcurrentUnlessSingleton(t *testing.T) {
 		if m := slices.Collect(r.InstancesOf(g.GetMeta().GetId()))[0]; m.GetInstanceOf().GetConcurrent() == singleton {
 			t.Errorf("singleton = %v, but the instance is %v", singleton, m.GetInstanceOf())
 		}
+	}
+}
+
+// The loss of a replica's server can put the instance on hold, although neither its record nor its server changes.
+func TestInstanceBoundToALostServerIsPlannedAgain(t *testing.T) {
+	g := webApp()
+	g.Spec = specWith(t, `everywhere: true volumes {name: "data-{instance}" path: "/data" size_bytes: 1048576}`)
+	r := newAppCluster(t, g, "a", "b", "c")
+	r.settle()
+	m := catalog.Named(&r.Machines, "web-1")
+	r.Leases.Delete(m.GetInstanceOf().GetServerId())
+	r.advance(time.Minute)
+
+	p := NewPlanner()
+	p.Plan(r.State, catalog.Changes{All: true}, r.now, r.seen)
+	if _, waits := p.queue.waiting[catalog.Ref{Kind: catalog.KindMachine, ID: m.GetMeta().GetId()}]; !waits {
+		t.Errorf("the instance is not queued: %v", r.Machines.Get(m.GetMeta().GetId()).GetStatus())
 	}
 }

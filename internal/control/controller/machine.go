@@ -133,6 +133,9 @@ func (p *Planner) place(m *argonv1.Machine) {
 		}
 	}
 	if on := m.GetInstanceOf().GetServerId(); on != "" && p.lost(on) { // the instance is bound to the lost server, and runs again when that server returns
+		if len(m.GetSpec().GetVolumeIds()) > 0 {
+			p.wait() // A hold depends on the leases of the servers that have replicas.
+		}
 		p.setWaiting(next, prefix)
 		p.putMachine(m, next, "is waiting for its server", events...)
 		return
