@@ -8,9 +8,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// requestTimeout bounds each request to etcd. An etcd member that has lost quorum returns an error
-// promptly. A member that is frozen or has lost power does not respond at all, and would block the
-// caller until the connection times out. The timeout is longer than an etcd leader election.
+// requestTimeout bounds each request to etcd, including its retries. A member that is frozen or has
+// lost power does not respond at all, and would block the caller until the connection times out. The
+// timeout is longer than an etcd leader election.
 const requestTimeout = 5 * time.Second
 
 // etcd is a client whose requests, except for watches, are bounded by requestTimeout.

@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -16,7 +17,8 @@ import (
 // This file retries writes that were sent to a voter that has gone away. The voter may have crashed,
 // lost its link, stalled, or stopped its etcd member after a change of voters. The etcd client retries reads
 // automatically but never writes, because the member may already have proposed the write. Package
-// cluster/etcd reports all these cases as rpctypes.ErrStopped.
+// cluster/etcd reports all these cases as rpctypes.ErrStopped, as well as a transaction that a change of
+// the etcd leader has lost.
 
 // retryPause is the pause before a write is sent to the next voter.
 const retryPause = 25 * time.Millisecond
@@ -25,17 +27,19 @@ const retryPause = 25 * time.Millisecond
 var ErrIndeterminate = errors.New("a voter became unavailable while the change was being committed, and its outcome is unknown")
 
 // retryWrite calls write, and retries for up to requestTimeout while write fails because a voter has
-// gone away. The write must be safe to repeat. The result "interrupted" is the first such error, or
-// nil. The result err is the error of the last attempt.
+// gone away or the voters are electing a leader. The write must be safe to repeat. The result
+// "interrupted" is the first error that left an attempt's outcome unknown, or nil. The result err is
+// the error of the last attempt.
 func retryWrite(ctx context.Context, write func(context.Context) error) (interrupted, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	for {
-		if err = write(ctx); !errors.Is(err, rpctypes.ErrStopped) {
+		switch err = write(ctx); {
+		case errors.Is(err, rpctypes.ErrStopped):
+			interrupted = cmp.Or(interrupted, err)
+		case errors.Is(err, rpctypes.ErrNoLeader), errors.Is(err, rpctypes.ErrLeaderChanged): // Nothing was proposed.
+		default:
 			return interrupted, err
-		}
-		if interrupted == nil {
-			interrupted = err
 		}
 		if backoff.Sleep(ctx, retryPause) != nil {
 			return interrupted, err

@@ -20,9 +20,16 @@ type stoppingVoter struct {
 	// next is called instead of committing the next transaction. It can call propose to commit that
 	// transaction anyway.
 	next func(propose func())
+	// refusals are the errors with which the next transactions are rejected.
+	refusals []error
 }
 
 func (v *stoppingVoter) Txn(ctx context.Context, r *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
+	if len(v.refusals) > 0 {
+		err := v.refusals[0]
+		v.refusals = v.refusals[1:]
+		return nil, err
+	}
 	next := v.next
 	if v.next = nil; next == nil {
 		return v.KVClient.Txn(ctx, r, opts...)
@@ -60,6 +67,14 @@ func TestWriteSurvivesStoppingVoter(t *testing.T) {
 			}
 		})
 	}
+	t.Run("refused during an election", func(t *testing.T) {
+		m := mustCreateMachine(t, s, "elected")
+		voter.refusals = []error{rpctypes.ErrGRPCNoLeader, rpctypes.ErrGRPCLeaderChanged}
+		if _, err := addCPU(m.GetMeta().GetId()); err != nil {
+			t.Error(err)
+		}
+		voter.refusals = nil
+	})
 	t.Run("lost and overtaken", func(t *testing.T) {
 		id := mustCreateMachine(t, s, "overtaken").GetMeta().GetId()
 		voter.next = func(func()) {

@@ -46,19 +46,22 @@ func queueWrites() grpc.UnaryServerInterceptor {
 // transactions wait in the same queue as transactions that arrive over the network.
 func localClient(ctx context.Context, s *etcdserver.EtcdServer, queue grpc.UnaryServerInterceptor) *clientv3.Client {
 	cli := clientv3.NewCtxClient(ctx)
-	cli.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(queuedKV{v3rpc.NewQuotaKVServer(s), queue}), cli)
+	cli.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(queuedKV{v3rpc.NewQuotaKVServer(s), s, queue}), cli)
 	return cli
 }
 
 type queuedKV struct {
 	etcdserverpb.KVServer
-	queue grpc.UnaryServerInterceptor
+	member *etcdserver.EtcdServer
+	queue  grpc.UnaryServerInterceptor
 }
 
 // Txn implements etcdserverpb.KVServer.
 func (q queuedKV) Txn(ctx context.Context, req *etcdserverpb.TxnRequest) (res *etcdserverpb.TxnResponse, err error) {
 	_, err = q.queue(ctx, req, nil, func(ctx context.Context, _ any) (any, error) {
-		res, err = q.KVServer.Txn(ctx, req)
+		res, err = endIfLost(ctx, q.member, func(ctx context.Context) (*etcdserverpb.TxnResponse, error) {
+			return q.KVServer.Txn(ctx, req)
+		})
 		return res, err
 	})
 	return res, err

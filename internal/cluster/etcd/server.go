@@ -141,7 +141,8 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		clients <- server
 	}
 	if isCatalog {
-		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, grpc.ChainUnaryInterceptor(queue))
+		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions,
+			grpc.ChainUnaryInterceptor(queue, endLostTxns(&started)))
 	}
 	e, peers, err := startEmbedded(cfg, c.Pending, log)
 	switch {
