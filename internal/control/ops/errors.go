@@ -7,6 +7,7 @@ import (
 	"io/fs"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -73,6 +74,7 @@ var sentinels = []struct {
 	{image.ErrNoSpace, ReasonNoCapacity},
 	{bootdisk.ErrNoKernel, ReasonUnsuitable},
 	{fs.ErrNotExist, ReasonNotFound},
+	{container.ErrEnded, ReasonNotRunning},
 	{hypervisor.ErrNoAgent, ReasonUnsuitable},
 	{hypervisor.ErrUnsupported, ReasonUnsuitable},
 }

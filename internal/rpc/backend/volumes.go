@@ -76,7 +76,7 @@ func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Re
 func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (ops.SnapshotView, error) {
 	rep, err := v.Mirror.Replicas.Get(volumeID, replicaID)
 	if err != nil {
-		return nil, err
+		return nil, ops.Errorf(ops.ReasonNotFound, "%w", err)
 	}
 	view, err := rep.OpenSnapshot(snapshotID)
 	if err != nil {

@@ -67,7 +67,8 @@ func InheritDenyRules(st *catalog.State, txn *catalog.Txn, source, clone *argonv
 	return nil
 }
 
-// addAddresses makes a clone the successor of the subnets by which a network's rules select only its source.
+// addAddresses finds the subnets in a network's rules that contain the source but not the clone. It makes the clone
+// their successor.
 func (s Successors) addAddresses(st *catalog.State, n *argonv1.Network, source, clone *argonv1.Machine) {
 	for rule := range st.RulesFor(n.GetMeta().GetId()) {
 		for _, subnet := range record.PartialSubnets(rule.GetSpec(), n) {
