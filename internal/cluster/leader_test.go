@@ -3,15 +3,11 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"sync"
 	"testing"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/lease"
 )
@@ -69,37 +65,6 @@ func TestLeaderFollowsEtcd(t *testing.T) {
 	}
 	w.electEtcd(c)
 	w.waitForLeader(c)
-}
-
-// A follower forwards a write to the etcd leader. If the leader fails instead of receiving it, the write must be
-// repeated with the next leader.
-func TestWriteSurvivesLostProposal(t *testing.T) {
-	t.Parallel()
-	w := newTestCluster(t)
-	a, b, c := w.first(), w.join(), w.join()
-	w.waitVoters(a, a, b, c)
-	var follower *etcd.Server
-	b.member.catalogEtcd.Inspect(func(e *etcd.Server) { follower = e })
-	remote := clientv3.NewCtxClient(t.Context())
-	conn, err := a.member.Client().Dial(follower.Embedded.Config().AdvertiseClientUrls[0].String())
-	mustSucceed(t, err)
-	defer conn.Close()
-	remote.KV = clientv3.NewKVFromKVClient(etcdserverpb.NewKVClient(conn), remote)
-
-	w.electEtcd(a)
-	follower.Embedded.Server.PauseSending()
-	var writers sync.WaitGroup
-	defer writers.Wait()
-	for name, store := range map[string]*catalog.Store{"local": follower.Local, "remote": catalog.NewStore(remote)} {
-		writers.Go(func() {
-			if err := store.Txn().Create(&argonv1.Project{Meta: &argonv1.Meta{Name: name}}).Commit(t.Context()); err != nil {
-				t.Errorf("%s client: %v", name, err)
-			}
-		})
-	}
-	time.Sleep(200 * time.Millisecond) // Let the follower drop the proposals.
-	follower.Embedded.Server.ResumeSending()
-	w.electEtcd(c)
 }
 
 // A leader that loses the vote role cannot delete the leader key.

@@ -165,11 +165,13 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		c.Started.Store(s)
 	}
 	e.Server.GoAttach(func() { // etcd waits for this function before it closes its database.
+		stalls.calls.Go(func() { stalls.run(streams, e.Server, log) })
 		<-e.Server.StoppingNotify()
+		stopping()
 		s.stopClients()
+		stalls.calls.Wait()
 	})
 	go s.watch(log)
-	s.background.Go(func() { stalls.run(streams, e.Server, log) })
 	if err := s.useDataNetwork(streams, c, clients, log); err != nil {
 		s.close()
 		return nil, err

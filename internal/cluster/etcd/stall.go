@@ -2,7 +2,6 @@ package etcd
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"sync"
 	"time"
@@ -17,18 +16,22 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
-// This file moves clients away from a member that no longer applies the Raft log, for example because its disk
-// hangs. Such a member still names a leader and still completes TLS handshakes, so neither etcd's require-leader
-// option nor silenceWatch detects it. It would hold its share of all requests until they time out, and its watches
-// would report an old revision as current indefinitely.
+// This file moves clients away from a member that no longer applies the Raft log or reads its database, for example
+// because its disk hangs. Such a member still names a leader and still completes TLS handshakes, so neither etcd's
+// require-leader option nor silenceWatch detects it. It would hold its share of all requests until they time out, and
+// its watches would report an old revision as current indefinitely.
+//
+// etcd locks out all readers while it commits its database, and a context cannot end the wait for that lock. Probes
+// and interruptible requests therefore run in goroutines of their own.
 
 const (
 	// stallProbeInterval is the time between the probes of a healthy member.
 	stallProbeInterval = time.Second
-	// stallProbeTimeout is the timeout of one probe.
-	stallProbeTimeout = 500 * time.Millisecond
-	// stallProbes is the number of consecutive probes that must time out. A pause of the whole process fails only one.
-	stallProbes = 3
+	// stallCheckInterval is the time between the checks of a probe that has not returned.
+	stallCheckInterval = 500 * time.Millisecond
+	// stallChecks is the number of consecutive checks that must find no progress. A pause of the whole process fails
+	// only one.
+	stallChecks = 3
 )
 
 // errStalled rejects a request without side effects.
@@ -36,7 +39,7 @@ var errStalled = status.Error(codes.Unavailable, "this voter's etcd has stalled"
 
 // raftMember is the part of etcdserver.EtcdServer that stallGuard observes.
 type raftMember interface {
-	LinearizableReadNotify(context.Context) error
+	Range(context.Context, *etcdserverpb.RangeRequest) (*etcdserverpb.RangeResponse, error)
 	AppliedIndex() uint64
 	CommittedIndex() uint64
 }
@@ -46,6 +49,8 @@ type raftMember interface {
 type stallGuard struct {
 	// repeatableTxns is set if the clients can determine the outcome of an interrupted transaction.
 	repeatableTxns bool
+	// calls tracks the probes and the requests, which must end before etcd closes its database.
+	calls sync.WaitGroup
 
 	mu sync.Mutex
 	// healthy is canceled when the member stalls, and is replaced when the member recovers.
@@ -61,28 +66,51 @@ func newStallGuard(repeatableTxns bool) *stallGuard {
 // run probes the member until ctx is done. A member that is slow but still applies entries is not stalled, because
 // moving its clients would spread an overload.
 func (g *stallGuard) run(ctx context.Context, member raftMember, log *slog.Logger) {
-	for timeouts := 0; ctx.Err() == nil; {
+	var probe <-chan reply
+	for failedChecks := 0; ctx.Err() == nil; {
 		applied := member.AppliedIndex()
-		probe, cancel := context.WithTimeout(ctx, stallProbeTimeout)
-		err := member.LinearizableReadNotify(probe)
-		cancel()
-		switch {
-		case err == nil || member.AppliedIndex() > applied:
-			timeouts = 0
-			if g.setStalled(false) {
-				log.Info("etcd serves requests again")
-			}
-			_ = backoff.Sleep(ctx, backoff.UntilNextTick(stallProbeInterval))
-		case errors.Is(err, context.DeadlineExceeded):
-			timeouts++
-			if timeouts >= stallProbes && g.setStalled(true) {
-				log.Warn("etcd has stalled on its disk or on the network; redirecting requests to other voters",
-					"applied", applied, "committed", member.CommittedIndex())
-			}
-		default: // The leader has changed, or etcd is stopping.
-			_ = backoff.Sleep(ctx, leaderRetryInterval)
+		if probe == nil {
+			probe = g.start(func() (any, error) {
+				return member.Range(ctx, &etcdserverpb.RangeRequest{Key: []byte("probe")})
+			})
 		}
+		select {
+		case r := <-probe:
+			if probe = nil; r.err != nil { // The leader has changed, or etcd is stopping.
+				_ = backoff.Sleep(ctx, leaderRetryInterval)
+				continue
+			}
+		case <-time.After(stallCheckInterval):
+			if member.AppliedIndex() == applied {
+				if failedChecks++; failedChecks >= stallChecks && g.setStalled(true) {
+					log.Warn("etcd has stalled on its disk or on the network; redirecting requests to other voters",
+						"applied", applied, "committed", member.CommittedIndex())
+				}
+				continue
+			}
+		}
+		failedChecks = 0
+		if g.setStalled(false) {
+			log.Info("etcd serves requests again")
+		}
+		_ = backoff.Sleep(ctx, backoff.UntilNextTick(stallProbeInterval))
 	}
+}
+
+// reply is the result of a request to etcd.
+type reply struct {
+	res any
+	err error
+}
+
+// start makes a request in a new goroutine. The caller need not receive the reply.
+func (g *stallGuard) start(request func() (any, error)) <-chan reply {
+	replies := make(chan reply, 1)
+	g.calls.Go(func() {
+		res, err := request()
+		replies <- reply{res, err}
+	})
+	return replies
 }
 
 // setStalled sets the member's state, and reports whether the state has changed.
@@ -100,47 +128,37 @@ func (g *stallGuard) setStalled(stalled bool) bool {
 	return true
 }
 
-// serve runs a call, or returns rejected if the member is stalled. If the member stalls during the call, serve ends
-// the call with the error interrupted, unless that is nil.
-func (g *stallGuard) serve(ctx context.Context, rejected, interrupted error, call func(context.Context) error) error {
-	if len(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)) == 0 {
-		return call(ctx)
+// health returns a context that is done once the member has stalled, or never if the call does not require a
+// leader.
+func (g *stallGuard) health(call context.Context) context.Context {
+	if len(metadata.ValueFromIncomingContext(call, rpctypes.MetadataRequireLeaderKey)) == 0 {
+		return context.Background()
 	}
 	g.mu.Lock()
-	healthy := g.healthy
-	g.mu.Unlock()
-	if healthy.Err() != nil {
-		return rejected
-	}
-	if interrupted == nil {
-		return call(ctx)
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(healthy, cancel)()
-	err := call(ctx)
-	if err != nil && healthy.Err() != nil {
-		return interrupted
-	}
-	return err
+	defer g.mu.Unlock()
+	return g.healthy
 }
 
 // unary is a grpc.UnaryServerInterceptor. It interrupts only the requests that clients repeat. Any other request
 // may still succeed, if the member is merely slow.
 func (g *stallGuard) unary(
 	ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
-) (res any, err error) {
+) (any, error) {
+	healthy := g.health(ctx)
+	if healthy.Err() != nil {
+		return nil, errStalled
+	}
 	_, isRead := req.(*etcdserverpb.RangeRequest)
 	_, isTxn := req.(*etcdserverpb.TxnRequest)
-	var interrupted error
-	if isRead || isTxn && g.repeatableTxns {
-		interrupted = rpctypes.ErrGRPCStopped
+	if repeatable := isRead || isTxn && g.repeatableTxns; !repeatable {
+		return handler(ctx, req)
 	}
-	err = g.serve(ctx, errStalled, interrupted, func(ctx context.Context) error {
-		res, err = handler(ctx, req)
-		return err
-	})
-	return res, err
+	select {
+	case r := <-g.start(func() (any, error) { return handler(ctx, req) }):
+		return r.res, r.err
+	case <-healthy.Done():
+		return nil, rpctypes.ErrGRPCStopped // gRPC then cancels the handler's context.
+	}
 }
 
 // stream is a grpc.StreamServerInterceptor. It affects only watches, because lease renewals need no disk.
@@ -150,7 +168,13 @@ func (g *stallGuard) stream(
 	if info.FullMethod != etcdserverpb.Watch_Watch_FullMethodName {
 		return handler(srv, ss)
 	}
-	return g.serve(ss.Context(), rpctypes.ErrGRPCNoLeader, rpctypes.ErrGRPCNoLeader, func(ctx context.Context) error {
-		return handler(srv, StreamWithContext(ctx, ss))
-	})
+	healthy := g.health(ss.Context())
+	if healthy.Err() != nil {
+		return rpctypes.ErrGRPCNoLeader
+	}
+	err := endStreams(healthy)(srv, ss, info, handler)
+	if err != nil && healthy.Err() != nil {
+		return rpctypes.ErrGRPCNoLeader
+	}
+	return err
 }

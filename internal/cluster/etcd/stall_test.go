@@ -13,6 +13,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // fakeMember completes reads unless it is behind, and applies entries unless it is hung.
@@ -24,14 +26,13 @@ type fakeMember struct {
 func (m *fakeMember) AppliedIndex() uint64   { return m.index.Load() }
 func (m *fakeMember) CommittedIndex() uint64 { return m.index.Load() }
 
-func (m *fakeMember) LinearizableReadNotify(ctx context.Context) error {
-	if !m.hung.Load() {
-		m.index.Add(1)
+func (m *fakeMember) Range(ctx context.Context, _ *etcdserverpb.RangeRequest) (*etcdserverpb.RangeResponse, error) {
+	for ; m.behind.Load() && ctx.Err() == nil; _ = backoff.Sleep(ctx, 100*time.Millisecond) {
+		if !m.hung.Load() {
+			m.index.Add(1)
+		}
 	}
-	if m.behind.Load() {
-		<-ctx.Done()
-	}
-	return ctx.Err()
+	return nil, ctx.Err()
 }
 
 func TestStallGuard(t *testing.T) {
