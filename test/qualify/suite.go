@@ -51,9 +51,10 @@ func suite() ([]test, error) {
 
 // raceTests returns a test for each package with unit tests.
 func raceTests() (tests []test, err error) {
-	// The end-to-end tests run the code in other processes, and the simulation has its own entry.
+	// The end-to-end tests run the code in other processes. The simulation has its own entry, and so has Xen's
+	// only test, which needs a dom0.
 	files, err := git("grep", "-lE", `^func (Test|Example|Fuzz)`, "--", "*_test.go",
-		":!test/e2e", ":!test/install", ":!internal/volume/mirror/sim")
+		":!test/e2e", ":!test/install", ":!internal/volume/mirror/sim", ":!internal/hypervisor/xen")
 	for file := range strings.FieldsSeq(files) {
 		pkg := path.Dir(file)
 		if t := goTest("race/"+pkg, pkg, "-race -skip '^TestSoak'"); !slices.Contains(tests, t) {
