@@ -151,3 +151,20 @@ func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 		t.Errorf("left behind: %v", left)
 	}
 }
+
+// A copy of a half-imported volume would look complete, and could keep a failed import from removing its volume.
+func TestVolumeIsUnusableDuringImport(t *testing.T) {
+	w, api := withSlowSnapshots(t)
+	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "half"}, SizeBytes: ops.MiB, DesiredReplicas: 1, Epoch: 1,
+		Replicas:     []*argonv1.Replica{{Id: 1, ServerId: "A", State: opstest.InSync}},
+		TemporaryFor: &argonv1.DaemonRun{ServerId: "A"},
+	}))
+	_, snapshotErr := snapshotHandler{api}.CreateSnapshot(t.Context(), &argonv1.CreateSnapshotRequest{Volume: "half", Name: "s"})
+	_, setErr := volumeHandler{api}.SetVolume(t.Context(), &argonv1.SetVolumeRequest{Name: "half", DeletionProtection: new(true)})
+	for call, err := range map[string]error{"CreateSnapshot": snapshotErr, "SetVolume": setErr} {
+		if e, ok := errors.AsType[*ops.Error](err); !ok || e.Detail.GetReason() != ops.ReasonBusy {
+			t.Errorf("%s returned %v", call, err)
+		}
+	}
+}

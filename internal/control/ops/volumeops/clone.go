@@ -71,9 +71,6 @@ func rename(st *catalog.State, v *argonv1.Volume, to string) error {
 	if err := cmp.Or(checkNewName(st, to), CheckNotInternal(st, v, what), ops.CheckRenamable(st, catalog.KindVolume, v.GetMeta())); err != nil {
 		return err
 	}
-	if v.GetTemporaryFor() != nil {
-		return ops.Errorf(ops.ReasonBusy, "%s: the volume is being imported", what)
-	}
 	if record.IsContainer(MachineUsing(st, v)) {
 		return CheckFree(st, v, what)
 	}

@@ -20,12 +20,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
-// The label labelImporting marks a volume that is being imported. The label labelOrigin is set on
-// an imported snapshot, and identifies the snapshot from which it was exported.
-const (
-	labelImporting = "argon/importing"
-	labelOrigin    = "argon/origin"
-)
+// The label labelOrigin is set on an imported snapshot, and identifies the snapshot from which it was exported.
+const labelOrigin = "argon/origin"
 
 type importVolumeStream = ops.Stream[argonv1.ImportVolumeRequest, argonv1.ImportVolumeResponse]
 
@@ -136,7 +132,7 @@ func (i *importer) createAndFill(ctx context.Context, size uint64, write func(co
 	var v *argonv1.Volume
 	err = i.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		v, err = PlanCreate(i.Parts, st, txn, CreateOptions{
-			Name: i.header.GetName(), Size: size, Replicas: i.header.GetReplicas(), labels: map[string]string{labelImporting: i.ServerID},
+			Name: i.header.GetName(), Size: size, Replicas: i.header.GetReplicas(),
 			Storage: i.header.GetStorage(), Untrusted: true, TemporaryFor: run,
 		})
 		return err
@@ -156,7 +152,6 @@ func (i *importer) createAndFill(ctx context.Context, size uint64, write func(co
 			if v.GetRemoving() {
 				return ops.Errorf(ops.ReasonBeingRemoved, "the volume was removed during the import")
 			}
-			delete(v.GetMeta().GetLabels(), labelImporting)
 			v.TemporaryFor = nil
 			return nil
 		})
@@ -322,9 +317,6 @@ func incrementalBase(st *catalog.State, v *argonv1.Volume, h stream.Header) (*ar
 	if err := CheckIdle(st, v, "importing"); err != nil {
 		return nil, err
 	}
-	if err := CheckImportComplete(v); err != nil {
-		return nil, err
-	}
 	if err := checkAttachable(st, v, "importing"); err != nil {
 		return nil, err
 	}
@@ -345,7 +337,7 @@ func incrementalBase(st *catalog.State, v *argonv1.Volume, h stream.Header) (*ar
 
 // CheckImportComplete returns an error if the volume's import is in progress or was interrupted.
 func CheckImportComplete(v *argonv1.Volume) error {
-	if v.GetMeta().GetLabels()[labelImporting] != "" || v.GetTemporaryFor() != nil {
+	if v.GetTemporaryFor() != nil {
 		return ops.Errorf(ops.ReasonBusy, "%s is still being imported; if the import was interrupted, remove the volume", ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
 	}
 	return nil

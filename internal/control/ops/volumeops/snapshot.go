@@ -213,8 +213,8 @@ func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) er
 	return nil
 }
 
-// checkAttachable returns an error if no server could attach the volume now, or if a move or a restore
-// keeps its primary from other work.
+// checkAttachable returns an error if no server could attach the volume now, or if an import, a restore or
+// a move keeps its primary from other work.
 func checkAttachable(st *catalog.State, v *argonv1.Volume, what string) error {
 	health, advice := apiview.VolumeHealth(st, v)
 	switch health {
@@ -227,7 +227,7 @@ func checkAttachable(st *catalog.State, v *argonv1.Volume, what string) error {
 	if !ReplicasSettled(st, v) && v.GetEpoch() == 0 {
 		return ops.Errorf(ops.ReasonBusy, "%s: %s is still being created: try again", what, ops.Resource{Kind: "volume", Name: v.GetMeta().GetName()})
 	}
-	return cmp.Or(checkRestored(v, what), checkNotMoving(v, what))
+	return cmp.Or(CheckImportComplete(v), checkRestored(v, what), checkNotMoving(v, what))
 }
 
 // AwaitSnapshots waits until none of the snapshots is pending.

@@ -25,6 +25,9 @@ import (
 // constraints. It also starts and cancels moves to another store.
 func (s Volumes) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) {
 	id, err := changeVolumes(ctx, s.Parts, req, func(st *catalog.State, v *argonv1.Volume, others Drafts) error {
+		if err := CheckImportComplete(v); err != nil { // A failed import must be able to remove its volume.
+			return err
+		}
 		if err := cmp.Or(rename(st, v, req.GetNewName()), ops.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels())); err != nil {
 			return err
 		}

@@ -151,7 +151,7 @@ func checkMovable(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) e
 	case record.Growing(v):
 		return ops.Errorf(ops.ReasonBusy, "%s %s: it is being resized: try again", what, is)
 	}
-	return cmp.Or(CheckImportComplete(v), checkAttachable(st, v, what))
+	return checkAttachable(st, v, what)
 }
 
 // checkNotMoving returns an error if the volume is moving to another store.
