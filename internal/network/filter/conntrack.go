@@ -70,7 +70,7 @@ func limitConnections(networks []layout.Network, limit uint32) error {
 		Table: t, Name: "by_nic", Dynamic: true, Size: conntrackSetSize, Concatenation: true,
 		KeyType: nftables.MustConcatSetType(nftables.TypeIFName, nftables.TypeEtherAddr, nftables.TypeMark),
 	}
-	if err := c.AddSet(counts, nil); err != nil {
+	if err := addSet(c, counts, nil); err != nil {
 		return err
 	}
 	r.add(join(from(bridges), dropOverLimit(counts, limit, sourceMAC.load(macRegister))))
@@ -94,7 +94,7 @@ func limitGroups(c *nftables.Conn, r rules, networks []layout.Network, limit uin
 	counts := &nftables.Set{
 		Table: r.chain.Table, Name: "by_group", Dynamic: true, Size: conntrackSetSize, KeyType: nftables.TypeMark,
 	}
-	if err := c.AddSet(counts, nil); err != nil {
+	if err := addSet(c, counts, nil); err != nil {
 		return err
 	}
 	// A group owns a range of buckets. A larger group has more buckets, so that their lists stay short.

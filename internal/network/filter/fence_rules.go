@@ -4,7 +4,6 @@ import (
 	"errors"
 	"maps"
 	"net"
-	"slices"
 	"time"
 
 	"github.com/google/nftables"
@@ -100,19 +99,11 @@ func (s fenceSets) setExemptions(c *nftables.Conn, e exemptions, now time.Durati
 	return errors.Join(replaceElements(c, s.links, e.links, now), replaceElements(c, s.v4, e.floatingIPs, now), replaceElements(c, s.v6, e.floatingIPs, now))
 }
 
-// maxElements is the number of set elements per netlink message. An attribute holds 64 KiB.
-const maxElements = 1000
-
 // replaceElements replaces all elements of a set. Not all kernels update the timeout of an existing
 // element.
 func replaceElements(c *nftables.Conn, set *nftables.Set, d deadlines, now time.Duration) error {
 	c.FlushSet(set)
-	for chunk := range slices.Chunk(d.elements(set.KeyType.Bytes, now), maxElements) {
-		if err := c.SetAddElements(set, chunk); err != nil {
-			return err
-		}
-	}
-	return nil
+	return addElements(c, set, d.elements(set.KeyType.Bytes, now))
 }
 
 // read returns the deadlines in the kernel. The caller reads now first, so a delay can only make
@@ -138,7 +129,7 @@ func (s fenceSets) read(c *nftables.Conn, now time.Duration) (lease time.Duratio
 func (s fenceSets) addRules(c *nftables.Conn, list []layout.FloatingIP) error {
 	c.AddTable(s.table)
 	for _, set := range []*nftables.Set{s.lease, s.links, s.v4, s.v6} {
-		if err := c.AddSet(set, nil); err != nil {
+		if err := addSet(c, set, nil); err != nil {
 			return err
 		}
 	}

@@ -176,7 +176,7 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 	}
 	asking := &nftables.Set{Table: t, Name: "asking", Concatenation: true, KeyType: hosts.KeyType}
 	free, managed := bridgedNICs(networks)
-	if err := errors.Join(c.AddSet(own, elements), c.AddSet(hosts, free), c.AddSet(asking, managed)); err != nil {
+	if err := errors.Join(addSet(c, own, elements), addSet(c, hosts, free), addSet(c, asking, managed)); err != nil {
 		return err
 	}
 	host := nicIn(hosts)

@@ -238,7 +238,7 @@ type setBuilder struct {
 
 func (s *setBuilder) add(set *nftables.Set, elements []nftables.SetElement) *nftables.Set {
 	set.Table = s.table
-	s.err = errors.Join(s.err, s.conn.AddSet(set, elements))
+	s.err = errors.Join(s.err, addSet(s.conn, set, elements))
 	return set
 }
 

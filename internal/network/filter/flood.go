@@ -65,7 +65,7 @@ func overRate(c *nftables.Conn, t *nftables.Table, name string, perSecond uint64
 	buckets := &nftables.Set{
 		Table: t, Name: name, Dynamic: true, HasTimeout: true, Timeout: time.Minute, KeyType: nftables.TypeIFName,
 	}
-	if err := c.AddSet(buckets, nil); err != nil {
+	if err := addSet(c, buckets, nil); err != nil {
 		return nil, err
 	}
 	return exprs{

@@ -56,7 +56,7 @@ func antiSpoof6(c *nftables.Conn, t *nftables.Table, networks []layout.Network) 
 			addresses = append(addresses, nftables.SetElement{Key: senderKey(m.Tap, m.MAC, m.Addresses[i])})
 		}
 	}
-	if err := errors.Join(c.AddSet(own, addresses), c.AddSet(nics, speakers)); err != nil {
+	if err := errors.Join(addSet(c, own, addresses), addSet(c, nics, speakers)); err != nil {
 		return nil, err
 	}
 	r := rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: "spoken6"})}

@@ -150,7 +150,7 @@ func setOf(c *nftables.Conn, t *nftables.Table, v ipVersion, name string, list [
 	for _, a := range v.floatingIPs(list) {
 		all = append(all, nftables.SetElement{Key: end(a).AsSlice()})
 	}
-	return set, c.AddSet(set, all)
+	return set, addSet(c, set, all)
 }
 
 // natMaps holds the nftables maps for floating IP NAT. The fields "in" and "inPort" map a floating
@@ -197,7 +197,7 @@ func newNATMaps(c *nftables.Conn, t *nftables.Table, v ipVersion, list []layout.
 	}
 	failed := []error{err}
 	for _, s := range []*nftables.Set{m.in, m.inPort, m.arriving, m.arrivingPort, m.out, m.outPort} {
-		failed = append(failed, c.AddSet(s, has[s]))
+		failed = append(failed, addSet(c, s, has[s]))
 	}
 	return m, errors.Join(failed...)
 }

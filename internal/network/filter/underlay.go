@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/netip"
-	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -94,14 +93,4 @@ func addressSets(c *nftables.Conn, t *nftables.Table, servers []netip.Addr) (of4
 		}
 	}
 	return of4, of6, errors.Join(addSet(c, of4, in4), addSet(c, of6, in6))
-}
-
-// addSet adds a named set. It adds the elements in chunks, because a netlink attribute holds at
-// most 64 KiB.
-func addSet(c *nftables.Conn, set *nftables.Set, elements []nftables.SetElement) error {
-	err := c.AddSet(set, nil)
-	for chunk := range slices.Chunk(elements, 1000) {
-		err = errors.Join(err, c.SetAddElements(set, chunk))
-	}
-	return err
 }
