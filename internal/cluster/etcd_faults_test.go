@@ -1,7 +1,9 @@
 package cluster
 
 import (
+	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,18 +31,29 @@ func TestWriteSurvivesLostProposal(t *testing.T) {
 	remote.KV = clientv3.NewKVFromKVClient(etcdserverpb.NewKVClient(conn), remote)
 
 	w.electEtcd(a)
-	follower.Embedded.Server.PauseSending()
 	var writers sync.WaitGroup
 	defer writers.Wait()
-	for name, store := range map[string]*catalog.Store{"local": follower.Local, "remote": catalog.NewStore(remote)} {
-		writers.Go(func() {
-			if err := store.Txn().Create(&argonv1.Project{Meta: &argonv1.Meta{Name: name}}).Commit(t.Context()); err != nil {
-				t.Errorf("%s client: %v", name, err)
-			}
-		})
+	stores := map[string]*catalog.Store{"local": follower.Local, "remote": catalog.NewStore(remote)}
+	create := func(store *catalog.Store, name string) error {
+		return store.Txn().Create(&argonv1.Project{Meta: &argonv1.Meta{Name: name}}).Commit(t.Context())
 	}
-	time.Sleep(200 * time.Millisecond) // Let the follower drop the proposals.
-	follower.Embedded.Server.ResumeSending()
+	var written atomic.Int32
+	for round, lost := 0, false; !lost; round++ { // A writer that starts late misses the pause.
+		before := written.Load()
+		follower.Embedded.Server.PauseSending()
+		for name, store := range stores {
+			writers.Go(func() {
+				if err := create(store, fmt.Sprint(name, round)); err != nil {
+					t.Errorf("%s client: %v", name, err)
+				}
+				written.Add(1)
+			})
+		}
+		time.Sleep(200 * time.Millisecond)
+		follower.Embedded.Server.ResumeSending()
+		mustSucceed(t, create(follower.Local, fmt.Sprint("later", round)))
+		lost = written.Load() == before
+	}
 	w.electEtcd(c)
 }
 

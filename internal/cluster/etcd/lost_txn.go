@@ -8,7 +8,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"go.etcd.io/etcd/server/v3/etcdserver"
 	etcderrors "go.etcd.io/etcd/server/v3/etcdserver/errors"
 	"google.golang.org/grpc"
 )
@@ -17,41 +16,34 @@ import (
 // silently drops a proposal that a follower has forwarded to a failed leader. etcd would hold such a request until
 // its deadline, although the voters have quorum again.
 
-// endLostTxns returns an interceptor that applies endIfLost to transactions, once the server has started.
+// endLostTxns returns an interceptor that cancels a transaction and returns ErrGRPCStopped if the leader changes, and
+// the transaction has no result by the time the member has applied the new leader's log.
 func endLostTxns(started *atomic.Pointer[Server]) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		s := started.Load()
 		if _, isTxn := req.(*etcdserverpb.TxnRequest); !isTxn || s == nil {
 			return handler(ctx, req)
 		}
-		return endIfLost(ctx, s.Embedded.Server, func(ctx context.Context) (any, error) { return handler(ctx, req) })
-	}
-}
-
-// endIfLost calls propose. It cancels the call and returns ErrGRPCStopped if the leader changes, and the call has no
-// result by the time the member has applied the new leader's log.
-func endIfLost[T any](
-	ctx context.Context, s *etcdserver.EtcdServer, propose func(context.Context) (T, error),
-) (T, error) {
-	var watcher sync.WaitGroup
-	defer watcher.Wait()
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	leaderChanged := s.LeaderChangedNotify()
-	watcher.Go(func() {
-		select {
-		case <-ctx.Done():
-		case <-leaderChanged:
-			err := etcderrors.ErrLeaderChanged
-			for errors.Is(err, etcderrors.ErrLeaderChanged) {
-				err = s.LinearizableReadNotify(ctx)
+		var watcher sync.WaitGroup
+		defer watcher.Wait()
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		leaderChanged := s.Embedded.Server.LeaderChangedNotify()
+		watcher.Go(func() {
+			select {
+			case <-ctx.Done():
+			case <-leaderChanged:
+				err := etcderrors.ErrLeaderChanged
+				for errors.Is(err, etcderrors.ErrLeaderChanged) {
+					err = s.Embedded.Server.LinearizableReadNotify(ctx)
+				}
+				cancel(rpctypes.ErrGRPCStopped)
 			}
-			cancel(rpctypes.ErrGRPCStopped)
+		})
+		res, err := handler(ctx, req)
+		if err != nil && errors.Is(context.Cause(ctx), rpctypes.ErrGRPCStopped) {
+			err = rpctypes.ErrGRPCStopped
 		}
-	})
-	res, err := propose(ctx)
-	if err != nil && errors.Is(context.Cause(ctx), rpctypes.ErrGRPCStopped) {
-		err = rpctypes.ErrGRPCStopped
+		return res, err
 	}
-	return res, err
 }

@@ -2,6 +2,7 @@ package etcd
 
 import (
 	"context"
+	"slices"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -42,27 +43,28 @@ func queueWrites() grpc.UnaryServerInterceptor {
 	}
 }
 
-// localClient returns a key-value client for an etcd member that runs in this process. The client's
-// transactions wait in the same queue as transactions that arrive over the network.
-func localClient(ctx context.Context, s *etcdserver.EtcdServer, queue grpc.UnaryServerInterceptor) *clientv3.Client {
+// localClient returns a key-value client for an etcd member that runs in this process. Its transactions pass
+// through the given interceptors, which they share with the transactions that arrive over the network.
+func localClient(ctx context.Context, s *etcdserver.EtcdServer, chain []grpc.UnaryServerInterceptor) *clientv3.Client {
+	kv := v3rpc.NewQuotaKVServer(s)
+	for _, interceptor := range slices.Backward(chain) {
+		kv = interceptedKV{kv, interceptor}
+	}
 	cli := clientv3.NewCtxClient(ctx)
-	cli.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(queuedKV{v3rpc.NewQuotaKVServer(s), s, queue}), cli)
+	cli.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(kv), cli)
 	return cli
 }
 
-type queuedKV struct {
+type interceptedKV struct {
 	etcdserverpb.KVServer
-	member *etcdserver.EtcdServer
-	queue  grpc.UnaryServerInterceptor
+	interceptor grpc.UnaryServerInterceptor
 }
 
 // Txn implements etcdserverpb.KVServer.
-func (q queuedKV) Txn(ctx context.Context, req *etcdserverpb.TxnRequest) (res *etcdserverpb.TxnResponse, err error) {
-	_, err = q.queue(ctx, req, nil, func(ctx context.Context, _ any) (any, error) {
-		res, err = endIfLost(ctx, q.member, func(ctx context.Context) (*etcdserverpb.TxnResponse, error) {
-			return q.KVServer.Txn(ctx, req)
-		})
-		return res, err
+func (kv interceptedKV) Txn(ctx context.Context, req *etcdserverpb.TxnRequest) (*etcdserverpb.TxnResponse, error) {
+	res, err := kv.interceptor(ctx, req, nil, func(ctx context.Context, _ any) (any, error) {
+		return kv.KVServer.Txn(ctx, req)
 	})
-	return res, err
+	txn, _ := res.(*etcdserverpb.TxnResponse)
+	return txn, err
 }

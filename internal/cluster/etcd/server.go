@@ -132,7 +132,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	stalls := newStallGuard(isCatalog)
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions,
 		grpc.ChainUnaryInterceptor(stalls.unary), grpc.ChainStreamInterceptor(stalls.stream))
-	queue := queueWrites()
+	txnChain := []grpc.UnaryServerInterceptor{queueWrites(), endLostTxns(&started)}
 	clients := make(chan *grpc.Server, 1)
 	cfg.ServiceRegister = func(server *grpc.Server) { // etcd calls this once, after it has registered its own services.
 		if isCatalog {
@@ -141,8 +141,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		clients <- server
 	}
 	if isCatalog {
-		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions,
-			grpc.ChainUnaryInterceptor(queue, endLostTxns(&started)))
+		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, grpc.ChainUnaryInterceptor(txnChain...))
 	}
 	e, peers, err := startEmbedded(cfg, c.Pending, log)
 	switch {
@@ -158,7 +157,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	}
 	s := &Server{Embedded: e, peers: peers, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
 	if isCatalog {
-		s.Local, s.Leases = catalog.NewStore(localClient(streams, e.Server, queue)), v3rpc.NewQuotaLeaseServer(e.Server)
+		s.Local, s.Leases = catalog.NewStore(localClient(streams, e.Server, txnChain)), v3rpc.NewQuotaLeaseServer(e.Server)
 	}
 	started.Store(s)
 	if c.Started != nil {
