@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -328,12 +329,20 @@ func TestGuestOfADeposedPrimaryIsKilled(t *testing.T) {
 	w.mu.Lock()
 	primary := w.primaries["v"]
 	w.mu.Unlock()
+	w.hosts["a"].hypervisor.Fail(errors.New("not yet"))
 	primary.end(errors.New("deposed by a test"))
 	<-guest.Done()
+	w.until("failed", func(st *catalog.State) bool { return st.Machines.Get("m").GetStatus().GetState() == stateFailed })
+	events, err := w.catalog.Store.Events.List(t.Context(), 100, catalog.EventFilter{Kind: "machine"})
+	if err != nil || strings.Contains(fmt.Sprint(events), "machine-restarted") {
+		t.Errorf("a restart is reported before the machine has started: %v, %v", events, err)
+	}
+	w.hosts["a"].hypervisor.Fail(nil)
 	w.until("restarted", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
 		return s.GetState() == stateRunning && s.GetStarts() == 2
 	})
+	w.awaitMachineEvent("machine-restarted")
 }
 
 func TestFullDiskPausesTheMachine(t *testing.T) {

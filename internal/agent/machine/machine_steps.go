@@ -92,6 +92,7 @@ func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 	rc, key := p.rc, "machine/"+id
 	if epoch := m.GetAssignment().GetEpoch(); reconcile.AssignedTo(m, rc.ServerID) && epoch != local.epoch {
 		local.epoch, local.restartAt, local.crash, local.crashes = epoch, time.Time{}, "", 0
+		local.restartReason = ""
 		p.plan.ResetBackoff(key)
 	}
 	seen := p.observeMachine(key, m, local)
@@ -133,7 +134,7 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 	case kill:
 		why := seen.disks.endReason
 		if why == "" && g.isHalted(p.plan.Now) {
-			why = processHalted + "; restarting it"
+			why = processHalted
 		}
 		j.Urgent = true
 		j.Run = func(ctx context.Context) error { return rc.kill(ctx, m, g, why) }
@@ -339,9 +340,9 @@ func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
 		var handle hypervisor.Guest
 		if handle, err = by.Start(ctx, spec); err == nil {
 			rc.table.markAdopted(ctx, g, handle, hypervisor.Status{State: hypervisor.Running, Unhealthy: spec.Container != nil && spec.Container.Health != nil})
-			rc.table.mu.Lock()
-			defer rc.table.mu.Unlock()
-			rc.table.machine(id).guests[epoch] = g
+			if why := rc.table.addStarted(id, g); why != "" {
+				rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-restarted", why))
+			}
 			return nil
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -36,22 +35,22 @@ func (rc *Reconciler) pressAgain(ctx context.Context, g *guest) error {
 	return nil
 }
 
-// kill terminates a guest immediately. restartReason explains why the guest is being restarted, or
-// is empty if it is not.
+// kill terminates a guest immediately. If restartReason is not empty, it is reported when the next guest starts
+// under the same assignment. A server that returns from a partition may not know yet that there will be none.
 func (rc *Reconciler) kill(ctx context.Context, m *argonv1.Machine, g *guest, restartReason string) error {
 	rc.table.mu.Lock()
 	// A guest that has already powered itself off does not count as killed.
 	g.killed = g.status.State != hypervisor.ShutDown
 	stopTimedOut := g.killed && !g.stop.since.IsZero() && !neverRan(g.guestSeen) && !m.GetRun().GetForceStop()
+	if local := rc.table.machines[m.GetMeta().GetId()]; local != nil && local.epoch == g.epoch {
+		local.restartReason = restartReason
+	}
 	rc.table.mu.Unlock()
 	if err := g.handle.Kill(ctx); err != nil {
 		return fmt.Errorf("kill guest %s: %w", g.id, err)
 	}
 	if stopTimedOut {
 		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stop-forced", "guest did not shut down in time and was killed"))
-	}
-	if restartReason != "" && reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch {
-		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-restarted", restartReason))
 	}
 	return nil
 }

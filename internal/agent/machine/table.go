@@ -36,6 +36,8 @@ type machine struct {
 	crashes   int
 	restartAt time.Time
 	crash     string
+	// restartReason explains why the agent has killed the previous guest, until the next one starts.
+	restartReason string
 	// epoch is the epoch of the last assignment seen. Failures under an earlier assignment are
 	// forgotten, because the new one may have a different spec.
 	epoch uint64
@@ -119,6 +121,16 @@ func (t *guestTable) markAdopted(ctx context.Context, g *guest, handle hyperviso
 	g.plugger, _ = handle.(hypervisor.Plugger)
 	g.handle, g.adopted, g.since, g.machineType = handle, true, t.Now(), about.Machine
 	g.setStatus(now, g.since) // Measure a halt from the current time, because the guest may have run during the query.
+}
+
+// addStarted adds a new guest to a machine. It returns the machine's restartReason, and clears it.
+func (t *guestTable) addStarted(id string, g *guest) (restartReason string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := t.machine(id)
+	m.guests[g.epoch] = g
+	restartReason, m.restartReason = m.restartReason, ""
+	return restartReason
 }
 
 // refreshStatus queries a guest's status and stores it. It discards the reply if the status was
