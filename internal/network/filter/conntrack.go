@@ -57,7 +57,7 @@ func limitConntrack(networks []layout.Network) error {
 // a project and of all workloads are multiples of that number.
 // limitConnections does nothing on a kernel without the nft_connlimit or nft_hash module.
 func limitConnections(networks []layout.Network, limit uint32) error {
-	c, err := nftables.New(nftables.WithSockOptions(largeBuffers))
+	c, err := connect()
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func countSpoofed(c *nftables.Conn, t *nftables.Table, networks []layout.Network
 
 // SpoofedPackets returns the number of packets that anti-spoofing has dropped, by tap device.
 func SpoofedPackets() (map[string]uint64, error) {
-	c, err := nftables.New()
+	c, err := connect()
 	if err != nil {
 		return nil, fmt.Errorf("open nftables connection: %w", err)
 	}

@@ -185,7 +185,7 @@ func (f *Fence) adopt() error {
 	if !tablesExist(fenceTable, nftables.TableFamilyBridge) {
 		return nil
 	}
-	c, err := nftables.New()
+	c, err := connect()
 	if err != nil {
 		return err
 	}
@@ -212,7 +212,7 @@ const (
 // only relative timeouts, so a stall before the kernel receives them postpones the deadlines. commit
 // then repeats the transaction.
 func (f *Fence) commit(build func(c *nftables.Conn, now time.Duration) error) error {
-	c, err := nftables.New(nftables.AsLasting(), nftables.WithSockOptions(largeBuffers))
+	c, err := connect(nftables.AsLasting())
 	if err != nil {
 		return err
 	}

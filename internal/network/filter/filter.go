@@ -41,7 +41,7 @@ const (
 
 // Apply replaces this server's nftables rules with the rules for the given networks.
 func Apply(networks []layout.Network) error {
-	c, err := nftables.New(nftables.WithSockOptions(largeBuffers))
+	c, err := connect()
 	if err != nil {
 		return fmt.Errorf("filter: open nftables connection: %w", err)
 	}
@@ -100,7 +100,7 @@ func Installed() bool {
 
 // tablesExist reports whether each of the families has a table with the given name.
 func tablesExist(name string, families ...nftables.TableFamily) bool {
-	c, err := nftables.New()
+	c, err := connect()
 	if err != nil {
 		return false
 	}
@@ -110,6 +110,11 @@ func tablesExist(name string, families ...nftables.TableFamily) bool {
 		}
 	}
 	return true
+}
+
+// connect returns a connection to nftables that accepts large transactions.
+func connect(options ...nftables.ConnOption) (*nftables.Conn, error) {
+	return nftables.New(append(options, nftables.WithSockOptions(largeBuffers))...)
 }
 
 // largeBuffers enlarges the netlink socket's buffers, because the kernel takes all changes in one

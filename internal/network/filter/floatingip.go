@@ -37,7 +37,7 @@ func (a *FloatingIPs) Apply(networks []layout.Network) error {
 	if len(list) == 0 && !a.hasTables() {
 		return nil // There is nothing to remove, and this host may not even support nftables.
 	}
-	c, err := nftables.New()
+	c, err := connect()
 	if err != nil {
 		return fmt.Errorf("floating IPs: open nftables connection: %w", err)
 	}

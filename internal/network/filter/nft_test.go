@@ -114,3 +114,17 @@ func TestRARP(t *testing.T) {
 		}
 	}
 }
+
+// The NAT maps for this many floating IPs exceed one netlink message.
+func TestManyFloatingIPs(t *testing.T) {
+	const count = 2000
+	h, n := networktest.NewHost(t), everyFeature()[0]
+	a := n.FloatingIPs[0]
+	for n.FloatingIPs = nil; len(n.FloatingIPs) < count; a.IP, a.To = a.IP.Next(), a.To.Next() {
+		n.FloatingIPs = append(n.FloatingIPs, a)
+	}
+	h.Do(func() error { return new(FloatingIPs).Apply([]layout.Network{n}) })
+	if got := bytes.Count(nft(t, h, "list", "map", "ip", floatingIPTable, "arriving"), []byte(`"br0"`)); got != count {
+		t.Errorf("the map has %d elements, want %d", got, count)
+	}
+}

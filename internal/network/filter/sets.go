@@ -15,12 +15,14 @@ var setIDs sync.Mutex
 
 // addSet adds a set with its elements. The elements of an anonymous set must fit into one netlink message.
 func addSet(c *nftables.Conn, set *nftables.Set, elements []nftables.SetElement) error {
-	setIDs.Lock()
-	defer setIDs.Unlock()
+	var inline []nftables.SetElement
 	if set.Anonymous {
-		return c.AddSet(set, elements)
+		inline, elements = elements, nil
 	}
-	if err := c.AddSet(set, nil); err != nil {
+	setIDs.Lock()
+	err := c.AddSet(set, inline)
+	setIDs.Unlock()
+	if err != nil {
 		return err
 	}
 	return addElements(c, set, elements)
