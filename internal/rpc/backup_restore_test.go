@@ -466,6 +466,29 @@ func TestLastBackupOfARemovedDiskStays(t *testing.T) {
 	shop.ok("GetBackup", `{"name": %q}`, ids[1])
 }
 
+func TestCopiesInBridgedNetworkKeepDenyRuleByAddress(t *testing.T) {
+	w := newBackupSite(t)
+	shop := w.root.in("shop")
+	_, err := w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error {
+		s.Bridges = []string{"br0"}
+		return nil
+	})
+	w.must(err)
+	shop.ok("CreateNetwork", `{"name": "lan", "spec": {"bridged":
+		{"bridge": "br0", "subnets": ["192.0.2.0/24"], "range": "192.0.2.100-192.0.2.150"}}}`)
+	w.addMachine(shop, `"networks": [{"networkId": "lan", "addresses": ["192.0.2.9"]}]`)
+	w.addRule(shop, "by-address", "lan", "DENY", `, "from": [{"subnet": "192.0.2.9"}]`)
+	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
+	w.run(shop, "RestoreBackup", `{"name": "machine/db", "newName": "copy"}`)
+	shop.ok("CopyMachine", `{"name": "db", "copy": "clone", "stopped": true}`)
+	for _, name := range []string{"copy", "clone"} {
+		address := w.machineNamed(name).GetSpec().GetNetworks()[0].GetAddresses()[0]
+		if rule := shop.ok("GetFirewallRule", `{"name": "by-address"}`); !rule.has(address + "/32") {
+			t.Errorf("got %s, want a rule that covers the %s", rule, name)
+		}
+	}
+}
+
 func TestRestoreCoversRulesOfOtherMachines(t *testing.T) {
 	w := newBackupSite(t)
 	shop := w.root.in("shop")

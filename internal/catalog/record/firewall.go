@@ -75,6 +75,11 @@ func MachinePeer(id string) *argonv1.FirewallPeer {
 	return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_MachineId{MachineId: id}}
 }
 
+// SubnetPeer returns a peer that selects a subnet, such as "192.0.2.0/24".
+func SubnetPeer(subnet string) *argonv1.FirewallPeer {
+	return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Subnet{Subnet: subnet}}
+}
+
 // Peers returns the sources and the destinations of a firewall rule.
 func Peers(s *argonv1.FirewallRuleSpec) []*argonv1.FirewallPeer {
 	return slices.Concat(s.GetFrom(), s.GetTo())

@@ -90,7 +90,7 @@ func (r *restorer) translateRule(
 		})
 		for _, now := range record.Subnets(n) {
 			if matched && now != old && now.Addr().Is4() == old.Addr().Is4() {
-				others = append(others, &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Subnet{Subnet: now.String()}})
+				others = append(others, record.SubnetPeer(now.String()))
 			}
 		}
 	}
@@ -182,8 +182,8 @@ func (p *plan) noteStaleRules(st *catalog.State, networkID string, successors ne
 }
 
 // succeedAddresses makes a restored workload the successor of the denied parts of a network that it has left.
-// A backup has the addresses of only the first instance, and the rules of a bridged network accept only
-// addresses. Those cases get a note.
+// A backup has the addresses of only the first instance. The rules of a bridged network accept only addresses,
+// which an instance does not have until it is created. Those cases get a note.
 func (p *plan) succeedAddresses(
 	st *catalog.State, networkID string, restored []*argonv1.Machine, successors networkops.Successors,
 ) {
@@ -191,7 +191,7 @@ func (p *plan) succeedAddresses(
 		return
 	}
 	n := st.Networks.Get(networkID)
-	bridged := n.GetSpec().GetBridged() != nil
+	lacksAddress := n.GetSpec().GetBridged() != nil && !st.Machines.Has(restored[0].GetMeta().GetId())
 	for rule := range st.RulesFor(networkID) {
 		if !st.Owns(rule) || !record.Denies(rule.GetSpec()) {
 			continue
@@ -201,10 +201,10 @@ func (p *plan) succeedAddresses(
 				continue
 			}
 			matched := record.HasAddressIn(p.definition.GetMachine(), denied) || record.HasAddressIn(p.old.Machine, denied)
-			if matched && !bridged {
+			if matched {
 				successors[denied.String()] = restored[0].GetMeta().GetId()
 			}
-			if matched && bridged || len(restored) > 1 {
+			if matched && lacksAddress || len(restored) > 1 {
 				p.notef("firewall rule %s may not match the workload's new addresses: check its subnet %v",
 					rule.GetMeta().GetName(), denied)
 			}

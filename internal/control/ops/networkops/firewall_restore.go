@@ -27,12 +27,14 @@ func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID 
 		for _, side := range []*[]*argonv1.FirewallPeer{&r.Spec.From, &r.Spec.To} {
 			var added []*argonv1.FirewallPeer
 			for _, p := range *side {
-				switch next := record.MachinePeer(s[cmp.Or(p.GetMachineId(), p.GetSubnet())]); {
-				case next.GetMachineId() == "" || containsPeer(*side, next) || containsPeer(added, next):
-				case takeOver && absent(p):
-					p.Kind = next.GetKind()
-				case record.Denies(r.GetSpec()):
-					added = append(added, next)
+				for _, next := range s.peers(st, p, networkID) {
+					switch {
+					case containsPeer(*side, next) || containsPeer(added, next):
+					case takeOver && absent(p):
+						p.Kind = next.GetKind()
+					case record.Denies(r.GetSpec()):
+						added = append(added, next)
+					}
 				}
 			}
 			if len(*side)+len(added) > maxRulePeers {
@@ -51,15 +53,31 @@ func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID 
 	return nil
 }
 
-// InheritDenyRules adds a clone to the deny rules that select its source by name or, in an overlay, by address.
-// The clone must be in txn.
+// peers returns the peers that select the successor of a peer, if it has one. The rules of a bridged network
+// accept only addresses in place of a subnet.
+func (s Successors) peers(st *catalog.State, p *argonv1.FirewallPeer, networkID string) (list []*argonv1.FirewallPeer) {
+	id := s[cmp.Or(p.GetMachineId(), p.GetSubnet())]
+	if id == "" {
+		return nil
+	}
+	if p.GetSubnet() == "" || st.Networks.Get(networkID).GetSpec().GetBridged() == nil {
+		return append(list, record.MachinePeer(id))
+	}
+	for _, nic := range st.Machines.Get(id).GetSpec().GetNetworks() {
+		if nic.GetNetworkId() == networkID && len(nic.GetAddresses()) > 0 { // A bridged NIC has one IPv4 address.
+			list = append(list, record.SubnetPeer(nic.GetAddresses()[0]+"/32"))
+		}
+	}
+	return list
+}
+
+// InheritDenyRules adds a clone to the deny rules that select its source by name or by address. The clone must be
+// in txn.
 func InheritDenyRules(st *catalog.State, txn *catalog.Txn, source, clone *argonv1.Machine) error {
 	st, _ = txn.Preview(st)
 	s := Successors{source.GetMeta().GetId(): clone.GetMeta().GetId()}
 	for _, id := range record.NetworksOf(clone.GetSpec()) {
-		if n := st.Networks.Get(id); n.GetSpec().GetOverlay() != nil {
-			s.addAddresses(st, n, source, clone)
-		}
+		s.addAddresses(st, st.Networks.Get(id), source, clone)
 		if err := s.InheritRules(st, txn, id, false); err != nil {
 			return err
 		}
