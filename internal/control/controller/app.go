@@ -25,22 +25,9 @@ import (
 // This file reconciles the number and revision of each app's instances. Instances are placed like
 // machines (see machine.go).
 
-// maxInstanceUpdates limits the instances of one app that a pass creates or updates, so that a large app
-// cannot delay failovers. Failed attempts count, because they cost as much time.
-const maxInstanceUpdates = 100
-
-// defersInstance reports whether the creation or update of an instance is left to a later pass.
-func (p *Planner) defersInstance() bool {
-	if p.instanceUpdates < maxInstanceUpdates {
-		return false
-	}
-	p.wait()
-	return true
-}
-
 // app plans the next step for an app's instances.
 func (p *Planner) app(g *argonv1.App) {
-	p.instanceUpdates = 0
+	defer p.beginBatch(g)()
 	instances := map[uint32]*argonv1.Machine{}
 	for m := range p.st.InstancesOf(g.GetMeta().GetId()) {
 		instances[m.GetInstanceOf().GetNumber()] = m
@@ -114,13 +101,13 @@ func (p *Planner) service(g *argonv1.App, instances map[uint32]*argonv1.Machine)
 		delete(instances, place.Number)
 		switch starts := running && !record.ToRun(m); {
 		case m == nil:
-			problem = cmp.Or(problem, p.createInstance(g, place))
+			problem = cmp.Or(problem, p.attempt(place.Number, func() string { return p.createInstance(g, place) }))
 		case m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED: // the instance is recreated once it is gone
 		case starts && denied != nil:
 			p.wait()
 			problem = cmp.Or(problem, fmt.Sprintf("start instance %d: %v", place.Number, denied))
 		case apps.LacksVolumes(m):
-			problem = cmp.Or(problem, p.reclaimVolumes(g, m))
+			problem = cmp.Or(problem, p.attempt(place.Number, func() string { return p.reclaimVolumes(g, m) }))
 		case starts && m.GetInstanceOf().GetRevision() != g.GetRevision():
 			// The instance starts once it has been replaced, because quotas and grants cover only the current spec.
 			current = append(current, m)
@@ -204,15 +191,12 @@ func (p *Planner) recordWait(g *argonv1.App, what string) {
 // createInstance plans the creation of an instance record and its missing volumes. On failure it
 // returns the reason, and a later plan retries.
 func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem string) {
-	if p.defersInstance() {
-		return ""
-	}
 	name := apps.Name(g, place.Number)
 	if other := catalog.NamedIn(&p.st.Machines, g.GetMeta().GetProject(), name); other != nil {
 		return fmt.Sprintf("instance name conflicts with %s %s; rename or remove it", record.Noun(other), name)
 	}
 	if err := tenancy.CheckInstanceQuota(p.st, g); err != nil {
-		p.instanceUpdates++
+		p.batch.updates++
 		p.wait()
 		return fmt.Sprintf("create instance %d: %v", place.Number, err)
 	}
@@ -372,7 +356,8 @@ func (p *Planner) update(g *argonv1.App, instances []*argonv1.Machine, surgePend
 				continue
 			}
 		}
-		problem = cmp.Or(problem, p.replaceInstance(g, m))
+		replace := func() string { return p.replaceInstance(g, m) }
+		problem = cmp.Or(problem, p.attempt(m.GetInstanceOf().GetNumber(), replace))
 	}
 	return problem
 }
@@ -390,9 +375,6 @@ func (p *Planner) disruptionBudget(g *argonv1.App, instances []*argonv1.Machine)
 
 // replaceInstance updates an instance to the app's current revision.
 func (p *Planner) replaceInstance(g *argonv1.App, m *argonv1.Machine) (problem string) {
-	if p.defersInstance() {
-		return ""
-	}
 	if hold := machines.HoldOf(p.st, m); hold.MayRun() && !p.onLostServer(m) { // a new spec could lift the hold
 		p.wait()
 		return fmt.Sprintf("instance %d cannot be replaced: %s", m.GetInstanceOf().GetNumber(), hold.Explain(p.st, m))

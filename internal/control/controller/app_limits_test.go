@@ -1,6 +1,8 @@
 package controller
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -26,6 +28,20 @@ func TestLargeAppIsCreatedInBatches(t *testing.T) {
 		if r.advance(time.Millisecond); r.Machines.Len() != want {
 			t.Fatalf("%d instances, want %d", r.Machines.Len(), want)
 		}
+	}
+}
+
+func TestFailingInstancesDoNotStarveOthers(t *testing.T) {
+	r := stoppedApp(t, "")
+	r.set(func(g *argonv1.App) { g.Spec = specWith(t, `volumes {name: "v-{instance}" path: "/v" storage {store: "absent"}}`) })
+	const last = 2*maxInstanceUpdates + 1
+	r.set(func(g *argonv1.App) { g.Spec.Instances = last })
+	r.volume(fmt.Sprint("v-", last), 1, "a:in")
+	r.eventReasons = nil
+	r.advance(2 * time.Second)
+	r.expect(fmt.Sprintf("~web-%d@", last))
+	if g := r.Apps.Get("g"); !strings.Contains(g.GetProblem(), "create instance 1:") || len(r.eventReasons) != 1 {
+		t.Errorf("want one report of the first failure, got the events %v and the app %v", r.eventReasons, g)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops/appops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
@@ -50,7 +51,7 @@ func TestRollbackIsValidatedAndAdmitted(t *testing.T) {
 		"replaced device":        {container(zero), container(null), "cluster admin"},
 		"capability with device": {container(zero + ptrace), container(zero), "SYS_PTRACE"},
 		"low port":               {"template {ports {cluster_port: 80 guest_port: 80}}", "", "port 80"},
-		"taken port":             {"template {ports {cluster_port: 8080 guest_port: 80}}", "", "already published"},
+		"taken port":             {previous: "template {ports {cluster_port: 8080 guest_port: 80}}"},
 		"withdrawn network":      {`template {networks {network_id: "lan"}}`, "", "lan"},
 		"removed secret":         {container(`secrets {name: "key"}`), "", "key"},
 		"removed share":          {`template {shares {name: "files" path: "/f"}}`, "", "files"},
@@ -238,6 +239,39 @@ func TestRollbackRestoresPort(t *testing.T) {
 		if g = r.Apps.Get("g"); !g.GetFailedUpdate().GetRolledBack() || len(g.GetRequiredGrants()) > 0 ||
 			g.GetRestricted() != restricted {
 			t.Errorf("restricted = %v: got %v", restricted, g)
+		}
+	}
+}
+
+func TestRollbackAfterPortSwapKeepsNewPort(t *testing.T) {
+	g := webApp()
+	g.Spec = specWith(t, "template {ports {cluster_port: 8080 guest_port: 80}}")
+	r := newAppCluster(t, g, "a")
+	r.machine("m", "a", run, running).Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080}}
+	r.Relink()
+	r.bad = "bad"
+	r.update(specWith(t, "instances: 1 template {ports {cluster_port: 8081 guest_port: 80}}"), r.bad)
+	r.settle()
+	m := catalog.Named(&r.Machines, "web-1")
+	if ports := m.GetSpec().GetPorts(); !record.Healthy(m) || len(ports) != 1 || ports[0].GetClusterPort() != 8081 {
+		t.Errorf("got the instance %v of the app %v", m, r.Apps.Get("g"))
+	}
+}
+
+func TestNoRollbackToFirstRevisionThatNeverRan(t *testing.T) {
+	for first, rollsBack := range map[string]bool{"good": true, "bad": false} {
+		g := webApp()
+		g.Spec.Template.Container.Command = []string{first}
+		r := newAppCluster(t, g, "a")
+		r.bad = "bad"
+		r.settle()
+		r.set(func(g *argonv1.App) {
+			appops.NewRevision(r.State, g, proto.CloneOf(g.GetSpec()), nil)
+			g.Spec.Template.Container.Command = []string{"bad", "again"}
+		})
+		r.settle()
+		if g = r.Apps.Get("g"); g.GetFailedUpdate().GetRolledBack() != rollsBack || g.GetUpdatePaused() == rollsBack {
+			t.Errorf("after a %s first revision: got %v", first, g)
 		}
 	}
 }

@@ -104,10 +104,7 @@ func (p *Planner) isOnTrial(g *argonv1.App) (started bool) {
 
 // isRecovering reports whether an instance is not healthy yet but has not failed either, as during a failover.
 func isRecovering(m *argonv1.Machine) bool {
-	s := m.GetStatus()
-	failed := s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetCrashes() > 0 ||
-		s.GetUnhealthy() && s.GetReason() != ""
-	return record.ToRun(m) && !record.Healthy(m) && !failed
+	return record.ToRun(m) && !record.Healthy(m) && !apps.HasFailed(m)
 }
 
 // awaitsServer reports whether an instance has to be placed before it can run.

@@ -30,7 +30,7 @@ func webApp() *argonv1.App {
 // updated returns a new revision of g with a different command.
 func updated(g *argonv1.App, command string) *argonv1.App {
 	g = proto.CloneOf(g)
-	appops.NewRevision(g, proto.CloneOf(g.GetSpec()), nil)
+	appops.NewRevision(catalog.NewState(), g, proto.CloneOf(g.GetSpec()), nil)
 	g.Spec.Template.Container.Command = []string{command}
 	return g
 }

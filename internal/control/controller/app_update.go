@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -110,10 +111,13 @@ func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
 func (p *Planner) rollBack(g *argonv1.App, failure *argonv1.FailedUpdate) error {
 	next, target := proto.CloneOf(g), apps.RollbackTarget(g)
 	previous := next.GetHistory()[target]
+	if previous.GetUnverified() {
+		return errors.New("no earlier revision is known to work")
+	}
 	next.History = append(slices.Delete(next.GetHistory(), target, target+1), &argonv1.AppRevision{
 		Revision: g.GetRevision(), Spec: g.GetSpec(), Since: timestamppb.New(p.now), Failure: failure.GetReason(),
 	})
-	next.Spec, next.Unverified = apps.RolledBack(g.GetSpec(), previous.GetSpec()), previous.GetUnverified()
+	next.Spec, next.Unverified = apps.RolledBack(g.GetSpec(), previous.GetSpec()), false
 	next.Revision++
 	next.FailedUpdate = proto.CloneOf(failure)
 	next.FailedUpdate.RolledBack = true
@@ -122,12 +126,17 @@ func (p *Planner) rollBack(g *argonv1.App, failure *argonv1.FailedUpdate) error 
 		return err
 	}
 	message := fmt.Sprintf("rolled back to revision %d: %s", previous.GetRevision(), failure.GetReason())
+	if !slices.EqualFunc(next.GetSpec().GetTemplate().GetPorts(), previous.GetSpec().GetTemplate().GetPorts(), samePort) {
+		message = join(message, "the ports remain as they are, because another workload has a former one")
+	}
 	p.act(Action{
 		Why: fmt.Sprintf("app %s %s", g.GetMeta().GetName(), message), Put: records,
 		Events: []*argonv1.Event{record.AppEvent(g, argonv1.Severity_SEVERITY_ERROR, "app-rolled-back", message)},
 	})
 	return nil
 }
+
+func samePort(a, b *argonv1.PublishedPort) bool { return proto.Equal(a, b) }
 
 // pauseUpdate records in the app's status why its rolling update cannot proceed.
 // Planner.updateAppStatus clears that reason when the failed instance recovers.

@@ -77,7 +77,7 @@ func (p *Planner) localHome(g *argonv1.App, number uint32) string {
 // updateInstance sets the spec of instance m to the app's current spec. It returns the action that
 // provides the instance's volumes. That action must be committed in the same transaction as m.
 func (p *Planner) updateInstance(g *argonv1.App, m *argonv1.Machine) (Action, error) {
-	p.instanceUpdates++
+	p.batch.updates++
 	if err := tenancy.CheckRequiredGrants(p.st, g); err != nil {
 		return Action{}, err
 	}
@@ -99,9 +99,6 @@ func (p *Planner) updateInstance(g *argonv1.App, m *argonv1.Machine) (Action, er
 // reclaimVolumes returns to a stopped instance the volumes that a job has used. If the job still
 // needs them and thereby keeps the app from starting, reclaimVolumes returns the reason.
 func (p *Planner) reclaimVolumes(g *argonv1.App, m *argonv1.Machine) (problem string) {
-	if p.defersInstance() {
-		return ""
-	}
 	next := proto.CloneOf(m)
 	a, err := p.updateInstance(g, next)
 	if err == nil {

@@ -51,12 +51,13 @@ func (p *Planner) job(g *argonv1.App, instances map[uint32]*argonv1.Machine) {
 		case job.GetParallel() > 0 && active >= job.GetParallel():
 		case m == nil:
 			active++
-			problem = cmp.Or(problem, p.createInstance(g, apps.Slot{Number: number}))
+			create := func() string { return p.createInstance(g, apps.Slot{Number: number}) }
+			problem = cmp.Or(problem, p.attempt(number, create))
 		default:
 			if active++; was == apps.TaskRunning {
 				p.limitTask(g, m)
 			} else {
-				problem = cmp.Or(p.startTask(g, m), problem)
+				problem = cmp.Or(p.attempt(number, func() string { return p.startTask(g, m) }), problem)
 			}
 		}
 	}
@@ -153,9 +154,6 @@ func (p *Planner) putApp(g, next *argonv1.App, severity argonv1.Severity, reason
 // startTask restarts a task, either for a new run of its job or after a failure. It returns the
 // reason if the task cannot be started.
 func (p *Planner) startTask(g *argonv1.App, m *argonv1.Machine) (problem string) {
-	if p.defersInstance() {
-		return ""
-	}
 	if m.GetAssignment().GetServerId() != "" {
 		return "" // wait until the task is unassigned
 	}

@@ -39,8 +39,8 @@ type Planner struct {
 	assumed assumptions
 	// scrubbing is true while a volume is being scrubbed. Other volumes wait in scrubQueue.
 	scrubbing bool
-	// instanceUpdates counts the instances of the current app that this pass has tried to create or update.
-	instanceUpdates int
+	// batch is the work on the instances of the current app.
+	batch batch
 
 	// guard isolates the records from each other. It may be nil.
 	guard *quarantine.Guard
@@ -55,6 +55,8 @@ type Planner struct {
 	ledger *placement.Ledger
 	// reportedLost holds the servers for which a server-lost event has been emitted.
 	reportedLost map[string]bool
+	// instanceProblems holds batch.problems for the apps whose last pass was incomplete, by app ID.
+	instanceProblems map[string]map[uint32]string
 
 	// driverOf returns the driver of a volume's store.
 	driverOf func(*argonv1.Volume) driver.Driver
@@ -68,7 +70,10 @@ type Planner struct {
 
 // NewPlanner returns a Planner whose first plan covers the whole catalog.
 func NewPlanner() *Planner {
-	return &Planner{driverOf: driver.For, reportedLost: map[string]bool{}, queue: newWorkQueue()}
+	return &Planner{
+		driverOf: driver.For, queue: newWorkQueue(),
+		reportedLost: map[string]bool{}, instanceProblems: map[string]map[uint32]string{},
+	}
 }
 
 // Plan returns the actions to take now. The "changes" argument lists the catalog changes since the

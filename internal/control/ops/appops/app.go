@@ -141,18 +141,18 @@ func applySpec(st *catalog.State, g *argonv1.App, spec *argonv1.AppSpec, now *ti
 	if unchanged := withSecretVersions(st, g.GetSpec(), spec); apps.SameInstances(old, unchanged) {
 		g.Spec = unchanged
 	}
-	startUpdate(g, old, now)
+	startUpdate(st, g, old, now)
 	return nil
 }
 
 // startUpdate records the consequences of a change from the old spec to the app's current, validated spec.
-func startUpdate(g *argonv1.App, old *argonv1.AppSpec, now *timestamppb.Timestamp) {
+func startUpdate(st *catalog.State, g *argonv1.App, old *argonv1.AppSpec, now *timestamppb.Timestamp) {
 	if g.GetSpec().GetJob() == nil {
 		g.Run, g.RunStarted, g.RunEnded = 0, nil, nil
 	}
 	resumeUpdate(g)
 	if !apps.SameInstances(old, g.GetSpec()) || !apps.SamePlacement(old, g.GetSpec()) {
-		NewRevision(g, old, now)
+		NewRevision(st, g, old, now)
 	} else if g.GetUpdatePaused() && !proto.Equal(old, g.GetSpec()) {
 		g.UpdatePaused, g.Problem = false, "" // the controller reevaluates the update
 	}
@@ -162,8 +162,9 @@ func startUpdate(g *argonv1.App, old *argonv1.AppSpec, now *timestamppb.Timestam
 func resumeUpdate(g *argonv1.App) { g.Updating = g.GetUpdating() || g.GetUnverified() }
 
 // NewRevision starts an update of an app's instances from the old spec to its current one.
-func NewRevision(g *argonv1.App, old *argonv1.AppSpec, now *timestamppb.Timestamp) {
-	replaced := &argonv1.AppRevision{Revision: g.GetRevision(), Spec: old, Since: now, Unverified: g.GetUnverified()}
+func NewRevision(st *catalog.State, g *argonv1.App, old *argonv1.AppSpec, now *timestamppb.Timestamp) {
+	replaced := &argonv1.AppRevision{Revision: g.GetRevision(), Spec: old, Since: now}
+	replaced.Unverified = g.GetUnverified() || apps.FirstRevisionNeverRan(st, g)
 	if failed := g.GetFailedUpdate(); failed.GetRevision() == g.GetRevision() {
 		replaced.Failure = failed.GetReason()
 	} else {

@@ -10,15 +10,21 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/machineops"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 // PlanAutomaticRollback validates and admits the app record that results from an automatic rollback. It
 // returns the records to write in one transaction: g, and the records that must not change meanwhile.
-// It performs no I/O, but may modify g.
+// It performs no I/O, but may modify g. The app keeps its current ports if another workload has a former one.
 func PlanAutomaticRollback(st *catalog.State, g *argonv1.App) (records []proto.Message, err error) {
 	st = st.InProjectOf(g)
+	current := st.Apps.Get(g.GetMeta().GetId())
+	moved := func(p *argonv1.PublishedPort) bool { return machineops.OtherPublisher(st, g.GetMeta().GetName(), p) != "" }
+	if slices.ContainsFunc(g.GetSpec().GetTemplate().GetPorts(), moved) { // as when two apps have swapped their ports
+		g.Spec.Template.Ports = proto.CloneOf(current.GetSpec().GetTemplate()).GetPorts()
+	}
 	if err := runSteps(st, proto.CloneOf(g), planSpec, checkVolumesRemain); err != nil {
 		return nil, err
 	}
@@ -27,7 +33,7 @@ func PlanAutomaticRollback(st *catalog.State, g *argonv1.App) (records []proto.M
 	// prevent the rollback of every port change, so the app is admitted as if a project member had created it.
 	asMember := proto.CloneOf(g)
 	asMember.Restricted = true
-	g.RequiredGrants = tenancy.RequiredGrants(st, st.Apps.Get(g.GetMeta().GetId()), asMember, false)
+	g.RequiredGrants = tenancy.RequiredGrants(st, current, asMember, false)
 	txn := new(catalog.Txn).Put(asMember)
 	guardReferences(st, g, txn)
 	if err := ops.AdmitAutomatic(st, txn, asMember); err != nil {
@@ -54,7 +60,7 @@ func rollBackTo(st *catalog.State, g *argonv1.App, previous *argonv1.AppSpec, no
 	if g.GetUnverified() || apps.SameInstances(old, g.GetSpec()) {
 		g.Spec = withSecretVersions(st, g.GetSpec(), previous)
 	}
-	startUpdate(g, old, now)
+	startUpdate(st, g, old, now)
 	return nil
 }
 

@@ -73,7 +73,7 @@ func (s Secrets) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 			return nil
 		}
 		for g := range st.AppsWith(name) {
-			if g := withLatest(g, next, timestamppb.New(s.Parts.Now())); g != nil {
+			if g := withLatest(st, g, next, timestamppb.New(s.Parts.Now())); g != nil {
 				txn.Put(g)
 				if g.GetSpec().GetJob() == nil && g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
 					updated[g.GetMeta().GetName()] = g.GetRevision()
@@ -147,7 +147,7 @@ const keptValues = 8
 // withLatest returns a new revision of the app, updated to use the secret's latest version. It
 // returns nil if the app already uses that version. An app that was rolled back may still use an
 // older version.
-func withLatest(g *argonv1.App, s *argonv1.Secret, now *timestamppb.Timestamp) *argonv1.App {
+func withLatest(st *catalog.State, g *argonv1.App, s *argonv1.Secret, now *timestamppb.Timestamp) *argonv1.App {
 	g = proto.CloneOf(g)
 	old := proto.CloneOf(g.GetSpec())
 	for _, use := range g.GetSpec().GetTemplate().GetContainer().GetSecrets() {
@@ -158,7 +158,7 @@ func withLatest(g *argonv1.App, s *argonv1.Secret, now *timestamppb.Timestamp) *
 	if proto.Equal(old, g.GetSpec()) {
 		return nil
 	}
-	appops.NewRevision(g, old, now)
+	appops.NewRevision(st, g, old, now)
 	return g
 }
 

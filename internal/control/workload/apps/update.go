@@ -9,6 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // DefaultUpdateDeadline is the update deadline of an app that does not set one.
@@ -59,6 +61,28 @@ func RollbackTarget(g *argonv1.App) int {
 		}
 	}
 	return unverified
+}
+
+// FirstRevisionNeverRan reports whether an app is at its first revision, which no update has verified, and has
+// instances that have all failed or never started.
+func FirstRevisionNeverRan(st *catalog.State, g *argonv1.App) (neverRan bool) {
+	if len(g.GetHistory()) > 0 || g.GetSpec().GetJob() != nil {
+		return false
+	}
+	for m := range st.InstancesOf(g.GetMeta().GetId()) {
+		if started := m.GetStatus().GetStarts() > 0 || record.Running(m); started && !HasFailed(m) {
+			return false
+		}
+		neverRan = true
+	}
+	return neverRan
+}
+
+// HasFailed reports whether an instance has exited, has crashed recently, or fails its health check.
+func HasFailed(m *argonv1.Machine) bool {
+	s := m.GetStatus()
+	return s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetCrashes() > 0 ||
+		s.GetUnhealthy() && s.GetReason() != ""
 }
 
 // SamePlacement reports whether two specs require the same zone and server labels.
