@@ -185,7 +185,9 @@ func (w *World) formVoters(ctx context.Context) error {
 	for range w.opts.Voters {
 		v, err := w.newVoter(ctx)
 		if v != nil && v.cancel != nil {
+			w.mu.Lock()
 			w.voters = append(w.voters, v)
+			w.mu.Unlock()
 		}
 		if err != nil {
 			return fmt.Errorf("create voter %d: %w", len(w.voters)+1, err)

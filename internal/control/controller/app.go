@@ -196,7 +196,6 @@ func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem strin
 		return fmt.Sprintf("instance name conflicts with %s %s; rename or remove it", record.Noun(other), name)
 	}
 	if err := tenancy.CheckInstanceQuota(p.st, g); err != nil {
-		p.batch.updates++
 		p.wait()
 		return fmt.Sprintf("create instance %d: %v", place.Number, err)
 	}
@@ -345,6 +344,7 @@ func (p *Planner) update(g *argonv1.App, instances []*argonv1.Machine, surgePend
 		p.wait()
 		return "replace instances: " + err.Error()
 	}
+	p.batch.failures = 0 // Instances that cannot be created must not slow down the update of the others.
 	spare, onTrial := p.disruptionBudget(g, instances), p.isOnTrial(g)
 	for _, m := range stale {
 		if onTrial && isRecovering(m) && !p.isUnaffected(g, m) { // A failover must not spread a bad revision.

@@ -4,14 +4,20 @@ import argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 
 // This file spreads the work on a large app over several passes, so that the app cannot delay failovers.
 
-// maxInstanceUpdates limits the instances of one app that a pass creates or updates. Failed attempts count,
-// because they cost as much time.
-const maxInstanceUpdates = 100
+const (
+	// maxInstanceUpdates limits the instances of one app that a pass creates or updates.
+	maxInstanceUpdates = 100
+	// maxFailedAttempts is lower, because a failure recurs in every pass and can be expensive, such as the search
+	// of an exhausted address pool.
+	maxFailedAttempts = 5
+)
 
 // batch is the work of one pass on the instances of one app.
 type batch struct {
 	// updates counts the instances that the pass has tried to create or update.
 	updates int
+	// failures counts the attempts that have failed in this pass.
+	failures int
 	// incomplete is set if the pass has left an instance to a later pass.
 	incomplete bool
 	// problems holds the reasons why attempts have failed, by instance number. It is kept until a pass is complete,
@@ -40,12 +46,13 @@ func (p *Planner) attempt(number uint32, plan func() (problem string)) string {
 	switch {
 	case p.batch.problems[number] != "":
 		p.wait()
-	case p.batch.updates >= maxInstanceUpdates:
+	case p.batch.updates >= maxInstanceUpdates, p.batch.failures >= maxFailedAttempts:
 		p.wait()
 		p.batch.incomplete = true
 	default:
 		if problem := plan(); problem != "" {
 			p.batch.problems[number] = problem
+			p.batch.failures++
 		}
 	}
 	return p.batch.problems[number]

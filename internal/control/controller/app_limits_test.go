@@ -33,11 +33,13 @@ func TestLargeAppIsCreatedInBatches(t *testing.T) {
 
 func TestFailingInstancesDoNotStarveOthers(t *testing.T) {
 	r := stoppedApp(t, "")
-	r.set(func(g *argonv1.App) { g.Spec = specWith(t, `volumes {name: "v-{instance}" path: "/v" storage {store: "absent"}}`) })
-	const last = 2*maxInstanceUpdates + 1
-	r.set(func(g *argonv1.App) { g.Spec.Instances = last })
+	spec := specWith(t, `volumes {name: "v-{instance}" path: "/v" storage {store: "absent"}}`)
+	const last = 3*maxFailedAttempts + 1
+	r.set(func(g *argonv1.App) { g.Spec, spec.Instances = spec, last })
 	r.volume(fmt.Sprint("v-", last), 1, "a:in")
 	r.eventReasons = nil
+	r.advance(time.Millisecond)
+	r.expect()
 	r.advance(2 * time.Second)
 	r.expect(fmt.Sprintf("~web-%d@", last))
 	if g := r.Apps.Get("g"); !strings.Contains(g.GetProblem(), "create instance 1:") || len(r.eventReasons) != 1 {
