@@ -259,11 +259,11 @@ func TestRollbackAfterPortSwapKeepsNewPort(t *testing.T) {
 }
 
 func TestNoRollbackToFirstRevisionThatNeverRan(t *testing.T) {
-	for first, rollsBack := range map[string]bool{"good": true, "bad": false} {
+	for first, rollsBack := range map[string]bool{"good": true, "bad": false, "crashing": false} {
 		g := webApp()
 		g.Spec.Template.Container.Command = []string{first}
 		r := newAppCluster(t, g, "a")
-		r.bad = "bad"
+		r.bad, r.crashing = "bad", "crashing"
 		r.settle()
 		r.set(func(g *argonv1.App) {
 			appops.NewRevision(r.State, g, proto.CloneOf(g.GetSpec()), nil)

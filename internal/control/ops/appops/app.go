@@ -399,7 +399,7 @@ func checkInstancesStoppable(st *catalog.State, appID, action string) error {
 // crashLoop describes an instance that has crashed repeatedly and reports no current failure, or returns "".
 func crashLoop(st *catalog.State, g *argonv1.App) string {
 	for m := range st.InstancesOf(g.GetMeta().GetId()) {
-		if s := m.GetStatus(); record.ToRun(m) && s.GetCrashes() > 1 && s.GetReason() == "" {
+		if s := m.GetStatus(); record.ToRun(m) && apps.InCrashLoop(m) && s.GetReason() == "" {
 			return fmt.Sprintf("instance %d is in a crash loop: %s", m.GetInstanceOf().GetNumber(), s.GetLastFailure())
 		}
 	}

@@ -21,7 +21,9 @@ import (
 func PlanAutomaticRollback(st *catalog.State, g *argonv1.App) (records []proto.Message, err error) {
 	st = st.InProjectOf(g)
 	current := st.Apps.Get(g.GetMeta().GetId())
-	moved := func(p *argonv1.PublishedPort) bool { return machineops.OtherPublisher(st, g.GetMeta().GetName(), p) != "" }
+	moved := func(p *argonv1.PublishedPort) bool {
+		return machineops.OtherPublisher(st, g.GetMeta().GetName(), p) != ""
+	}
 	if slices.ContainsFunc(g.GetSpec().GetTemplate().GetPorts(), moved) { // as when two apps have swapped their ports
 		g.Spec.Template.Ports = proto.CloneOf(current.GetSpec().GetTemplate()).GetPorts()
 	}

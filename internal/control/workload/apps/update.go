@@ -70,13 +70,17 @@ func FirstRevisionNeverRan(st *catalog.State, g *argonv1.App) (neverRan bool) {
 		return false
 	}
 	for m := range st.InstancesOf(g.GetMeta().GetId()) {
-		if started := m.GetStatus().GetStarts() > 0 || record.Running(m); started && !HasFailed(m) {
+		s := m.GetStatus()
+		if record.Healthy(m) && !InCrashLoop(m) || s.GetStarts() > 0 && !HasFailed(m) {
 			return false
 		}
 		neverRan = true
 	}
 	return neverRan
 }
+
+// InCrashLoop reports whether an instance has crashed repeatedly. It may be running at the moment.
+func InCrashLoop(m *argonv1.Machine) bool { return m.GetStatus().GetCrashes() > 1 }
 
 // HasFailed reports whether an instance has exited, has crashed recently, or fails its health check.
 func HasFailed(m *argonv1.Machine) bool {
