@@ -481,12 +481,18 @@ func TestCopiesInBridgedNetworkKeepDenyRuleByAddress(t *testing.T) {
 	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
 	w.run(shop, "RestoreBackup", `{"name": "machine/db", "newName": "copy"}`)
 	shop.ok("CopyMachine", `{"name": "db", "copy": "clone", "stopped": true}`)
-	for _, name := range []string{"copy", "clone"} {
-		address := w.machineNamed(name).GetSpec().GetNetworks()[0].GetAddresses()[0]
-		if rule := shop.ok("GetFirewallRule", `{"name": "by-address"}`); !rule.has(address + "/32") {
-			t.Errorf("got %s, want a rule that covers the %s", rule, name)
+	covers := func(name string) {
+		t.Helper()
+		rule := catalog.Named(&w.current("shop").Firewall, "by-address")
+		if rule == nil || !record.MatchesPeers(rule.GetSpec().GetFrom(), w.machineNamed(name)) {
+			t.Errorf("got %v, want a rule that covers the machine %s", rule, name)
 		}
 	}
+	covers("copy")
+	covers("clone")
+	shop.ok("RemoveFirewallRule", `{"name": "by-address"}`)
+	w.run(shop, "RestoreBackup", `{"name": "machine/db", "newName": "later"}`)
+	covers("later")
 }
 
 func TestRestoreCoversRulesOfOtherMachines(t *testing.T) {

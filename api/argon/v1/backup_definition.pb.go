@@ -37,6 +37,8 @@ type BackupDefinition struct {
 	Images   []*Image        `protobuf:"bytes,6,rep,name=images,proto3" json:"images,omitempty"`
 	Secrets  []*BackupSecret `protobuf:"bytes,7,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	Networks []*Network      `protobuf:"bytes,8,rep,name=networks,proto3" json:"networks,omitempty"`
+	// The IDs of the app's instances, keyed by their IP addresses.
+	InstanceAddresses map[string]string `protobuf:"bytes,21,rep,name=instance_addresses,json=instanceAddresses,proto3" json:"instance_addresses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Of the remaining fields, a workload's backup has only firewall_rules and machines.
 	Settings      *Settings       `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
 	Projects      []*Project      `protobuf:"bytes,10,rep,name=projects,proto3" json:"projects,omitempty"`
@@ -139,6 +141,13 @@ func (x *BackupDefinition) GetSecrets() []*BackupSecret {
 func (x *BackupDefinition) GetNetworks() []*Network {
 	if x != nil {
 		return x.Networks
+	}
+	return nil
+}
+
+func (x *BackupDefinition) GetInstanceAddresses() map[string]string {
+	if x != nil {
+		return x.InstanceAddresses
 	}
 	return nil
 }
@@ -292,7 +301,7 @@ var File_argon_v1_backup_definition_proto protoreflect.FileDescriptor
 
 const file_argon_v1_backup_definition_proto_rawDesc = "" +
 	"\n" +
-	" argon/v1/backup_definition.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\"argon/v1/device_pool_service.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\xa7\b\n" +
+	" argon/v1/backup_definition.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\"argon/v1/device_pool_service.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\xcf\t\n" +
 	"\x10BackupDefinition\x12+\n" +
 	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x124\n" +
 	"\n" +
@@ -303,7 +312,8 @@ const file_argon_v1_backup_definition_proto_rawDesc = "" +
 	"\avolumes\x18\x05 \x03(\v2\x10.argon.v1.VolumeR\avolumes\x12'\n" +
 	"\x06images\x18\x06 \x03(\v2\x0f.argon.v1.ImageR\x06images\x120\n" +
 	"\asecrets\x18\a \x03(\v2\x16.argon.v1.BackupSecretR\asecrets\x12-\n" +
-	"\bnetworks\x18\b \x03(\v2\x11.argon.v1.NetworkR\bnetworks\x12.\n" +
+	"\bnetworks\x18\b \x03(\v2\x11.argon.v1.NetworkR\bnetworks\x12`\n" +
+	"\x12instance_addresses\x18\x15 \x03(\v21.argon.v1.BackupDefinition.InstanceAddressesEntryR\x11instanceAddresses\x12.\n" +
 	"\bsettings\x18\t \x01(\v2\x12.argon.v1.SettingsR\bsettings\x12-\n" +
 	"\bprojects\x18\n" +
 	" \x03(\v2\x11.argon.v1.ProjectR\bprojects\x12$\n" +
@@ -317,7 +327,10 @@ const file_argon_v1_backup_definition_proto_rawDesc = "" +
 	"\bmachines\x18\x12 \x03(\v2\x0e.argon.v1.MetaR\bmachines\x121\n" +
 	"\acovered\x18\x13 \x03(\v2\x17.argon.v1.BackupSubjectR\acovered\x12K\n" +
 	"\vcovered_ids\x18\x14 \x03(\v2*.argon.v1.BackupDefinition.CoveredIdsEntryR\n" +
-	"coveredIds\x1a=\n" +
+	"coveredIds\x1aD\n" +
+	"\x16InstanceAddressesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a=\n" +
 	"\x0fCoveredIdsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"}\n" +
@@ -338,59 +351,61 @@ func file_argon_v1_backup_definition_proto_rawDescGZIP() []byte {
 	return file_argon_v1_backup_definition_proto_rawDescData
 }
 
-var file_argon_v1_backup_definition_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_argon_v1_backup_definition_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_argon_v1_backup_definition_proto_goTypes = []any{
 	(*BackupDefinition)(nil), // 0: argon.v1.BackupDefinition
 	(*BackupSecret)(nil),     // 1: argon.v1.BackupSecret
-	nil,                      // 2: argon.v1.BackupDefinition.CoveredIdsEntry
-	(*Machine)(nil),          // 3: argon.v1.Machine
-	(*Checkpoint)(nil),       // 4: argon.v1.Checkpoint
-	(*App)(nil),              // 5: argon.v1.App
-	(*ShareSpec)(nil),        // 6: argon.v1.ShareSpec
-	(*Volume)(nil),           // 7: argon.v1.Volume
-	(*Image)(nil),            // 8: argon.v1.Image
-	(*Network)(nil),          // 9: argon.v1.Network
-	(*Settings)(nil),         // 10: argon.v1.Settings
-	(*Project)(nil),          // 11: argon.v1.Project
-	(*User)(nil),             // 12: argon.v1.User
-	(*Group)(nil),            // 13: argon.v1.Group
-	(*Notifier)(nil),         // 14: argon.v1.Notifier
-	(*DevicePool)(nil),       // 15: argon.v1.DevicePool
-	(*FirewallRule)(nil),     // 16: argon.v1.FirewallRule
-	(*FloatingIP)(nil),       // 17: argon.v1.FloatingIP
-	(*BackupPolicy)(nil),     // 18: argon.v1.BackupPolicy
-	(*Meta)(nil),             // 19: argon.v1.Meta
-	(*BackupSubject)(nil),    // 20: argon.v1.BackupSubject
-	(*Registry)(nil),         // 21: argon.v1.Registry
+	nil,                      // 2: argon.v1.BackupDefinition.InstanceAddressesEntry
+	nil,                      // 3: argon.v1.BackupDefinition.CoveredIdsEntry
+	(*Machine)(nil),          // 4: argon.v1.Machine
+	(*Checkpoint)(nil),       // 5: argon.v1.Checkpoint
+	(*App)(nil),              // 6: argon.v1.App
+	(*ShareSpec)(nil),        // 7: argon.v1.ShareSpec
+	(*Volume)(nil),           // 8: argon.v1.Volume
+	(*Image)(nil),            // 9: argon.v1.Image
+	(*Network)(nil),          // 10: argon.v1.Network
+	(*Settings)(nil),         // 11: argon.v1.Settings
+	(*Project)(nil),          // 12: argon.v1.Project
+	(*User)(nil),             // 13: argon.v1.User
+	(*Group)(nil),            // 14: argon.v1.Group
+	(*Notifier)(nil),         // 15: argon.v1.Notifier
+	(*DevicePool)(nil),       // 16: argon.v1.DevicePool
+	(*FirewallRule)(nil),     // 17: argon.v1.FirewallRule
+	(*FloatingIP)(nil),       // 18: argon.v1.FloatingIP
+	(*BackupPolicy)(nil),     // 19: argon.v1.BackupPolicy
+	(*Meta)(nil),             // 20: argon.v1.Meta
+	(*BackupSubject)(nil),    // 21: argon.v1.BackupSubject
+	(*Registry)(nil),         // 22: argon.v1.Registry
 }
 var file_argon_v1_backup_definition_proto_depIdxs = []int32{
-	3,  // 0: argon.v1.BackupDefinition.machine:type_name -> argon.v1.Machine
-	4,  // 1: argon.v1.BackupDefinition.checkpoint:type_name -> argon.v1.Checkpoint
-	5,  // 2: argon.v1.BackupDefinition.app:type_name -> argon.v1.App
-	6,  // 3: argon.v1.BackupDefinition.share:type_name -> argon.v1.ShareSpec
-	7,  // 4: argon.v1.BackupDefinition.volumes:type_name -> argon.v1.Volume
-	8,  // 5: argon.v1.BackupDefinition.images:type_name -> argon.v1.Image
+	4,  // 0: argon.v1.BackupDefinition.machine:type_name -> argon.v1.Machine
+	5,  // 1: argon.v1.BackupDefinition.checkpoint:type_name -> argon.v1.Checkpoint
+	6,  // 2: argon.v1.BackupDefinition.app:type_name -> argon.v1.App
+	7,  // 3: argon.v1.BackupDefinition.share:type_name -> argon.v1.ShareSpec
+	8,  // 4: argon.v1.BackupDefinition.volumes:type_name -> argon.v1.Volume
+	9,  // 5: argon.v1.BackupDefinition.images:type_name -> argon.v1.Image
 	1,  // 6: argon.v1.BackupDefinition.secrets:type_name -> argon.v1.BackupSecret
-	9,  // 7: argon.v1.BackupDefinition.networks:type_name -> argon.v1.Network
-	10, // 8: argon.v1.BackupDefinition.settings:type_name -> argon.v1.Settings
-	11, // 9: argon.v1.BackupDefinition.projects:type_name -> argon.v1.Project
-	12, // 10: argon.v1.BackupDefinition.users:type_name -> argon.v1.User
-	13, // 11: argon.v1.BackupDefinition.groups:type_name -> argon.v1.Group
-	14, // 12: argon.v1.BackupDefinition.notifiers:type_name -> argon.v1.Notifier
-	15, // 13: argon.v1.BackupDefinition.device_pools:type_name -> argon.v1.DevicePool
-	16, // 14: argon.v1.BackupDefinition.firewall_rules:type_name -> argon.v1.FirewallRule
-	17, // 15: argon.v1.BackupDefinition.floating_ips:type_name -> argon.v1.FloatingIP
-	18, // 16: argon.v1.BackupDefinition.policies:type_name -> argon.v1.BackupPolicy
-	19, // 17: argon.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
-	20, // 18: argon.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
-	2,  // 19: argon.v1.BackupDefinition.covered_ids:type_name -> argon.v1.BackupDefinition.CoveredIdsEntry
-	19, // 20: argon.v1.BackupSecret.meta:type_name -> argon.v1.Meta
-	21, // 21: argon.v1.BackupSecret.registry:type_name -> argon.v1.Registry
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	10, // 7: argon.v1.BackupDefinition.networks:type_name -> argon.v1.Network
+	2,  // 8: argon.v1.BackupDefinition.instance_addresses:type_name -> argon.v1.BackupDefinition.InstanceAddressesEntry
+	11, // 9: argon.v1.BackupDefinition.settings:type_name -> argon.v1.Settings
+	12, // 10: argon.v1.BackupDefinition.projects:type_name -> argon.v1.Project
+	13, // 11: argon.v1.BackupDefinition.users:type_name -> argon.v1.User
+	14, // 12: argon.v1.BackupDefinition.groups:type_name -> argon.v1.Group
+	15, // 13: argon.v1.BackupDefinition.notifiers:type_name -> argon.v1.Notifier
+	16, // 14: argon.v1.BackupDefinition.device_pools:type_name -> argon.v1.DevicePool
+	17, // 15: argon.v1.BackupDefinition.firewall_rules:type_name -> argon.v1.FirewallRule
+	18, // 16: argon.v1.BackupDefinition.floating_ips:type_name -> argon.v1.FloatingIP
+	19, // 17: argon.v1.BackupDefinition.policies:type_name -> argon.v1.BackupPolicy
+	20, // 18: argon.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
+	21, // 19: argon.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
+	3,  // 20: argon.v1.BackupDefinition.covered_ids:type_name -> argon.v1.BackupDefinition.CoveredIdsEntry
+	20, // 21: argon.v1.BackupSecret.meta:type_name -> argon.v1.Meta
+	22, // 22: argon.v1.BackupSecret.registry:type_name -> argon.v1.Registry
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_backup_definition_proto_init() }
@@ -420,7 +435,7 @@ func file_argon_v1_backup_definition_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_backup_definition_proto_rawDesc), len(file_argon_v1_backup_definition_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

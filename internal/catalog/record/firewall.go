@@ -32,7 +32,7 @@ func MatchesPeers(side []*argonv1.FirewallPeer, m *argonv1.Machine) bool {
 
 // PeerSubnets returns the subnets in a firewall rule's list of sources or destinations. The subnets
 // were validated when the rule was created.
-func PeerSubnets(side []*argonv1.FirewallPeer) (list []netip.Prefix) {
+func PeerSubnets(side ...*argonv1.FirewallPeer) (list []netip.Prefix) {
 	for _, p := range side {
 		if subnet, err := netip.ParsePrefix(p.GetSubnet()); err == nil {
 			list = append(list, subnet)
@@ -41,21 +41,22 @@ func PeerSubnets(side []*argonv1.FirewallPeer) (list []netip.Prefix) {
 	return list
 }
 
-// PartialSubnets returns the subnets in a firewall rule that cover some, but not all, of one of the network's
+// PartialSubnets returns the subnets among peers that cover some, but not all, of one of the network's
 // subnets. They select machines by address, so they may not match a machine's clone or replacement.
-func PartialSubnets(s *argonv1.FirewallRuleSpec, n *argonv1.Network) []netip.Prefix {
-	return slices.DeleteFunc(PeerSubnets(Peers(s)), func(peer netip.Prefix) bool {
+func PartialSubnets(n *argonv1.Network, peers ...*argonv1.FirewallPeer) []netip.Prefix {
+	return slices.DeleteFunc(PeerSubnets(peers...), func(peer netip.Prefix) bool {
 		return !slices.ContainsFunc(Subnets(n), func(whole netip.Prefix) bool {
 			return whole.Overlaps(peer) && whole.Bits() < peer.Bits()
 		})
 	})
 }
 
-// HasAddressIn reports whether one of a machine's NICs has an address in a subnet.
-func HasAddressIn(m *argonv1.Machine, subnet netip.Prefix) bool {
+// HasAddressIn reports whether one of a machine's NICs has an address in one of the subnets.
+func HasAddressIn(m *argonv1.Machine, subnets ...netip.Prefix) bool {
 	for _, nic := range m.GetSpec().GetNetworks() {
 		for _, text := range nic.GetAddresses() {
-			if address, err := netip.ParseAddr(text); err == nil && subnet.Contains(address) {
+			address, _ := netip.ParseAddr(text) // No subnet contains an invalid address.
+			if slices.ContainsFunc(subnets, func(subnet netip.Prefix) bool { return subnet.Contains(address) }) {
 				return true
 			}
 		}
@@ -73,11 +74,6 @@ func ParsePendingInstance(id string) (appID, instance string, ok bool) { return 
 // MachinePeer returns a peer that selects one machine.
 func MachinePeer(id string) *argonv1.FirewallPeer {
 	return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_MachineId{MachineId: id}}
-}
-
-// SubnetPeer returns a peer that selects a subnet, such as "192.0.2.0/24".
-func SubnetPeer(subnet string) *argonv1.FirewallPeer {
-	return &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Subnet{Subnet: subnet}}
 }
 
 // Peers returns the sources and the destinations of a firewall rule.

@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/notify"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/accessops"
+	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
@@ -46,6 +47,11 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *argonv1.Backup
 	}
 	if c.App != nil {
 		d.App.History, d.Machine = nil, catalog.Named(&st.Machines, apps.Name(c.App, 1))
+		addresses := networkops.Successors{}
+		for m := range st.InstancesOf(c.App.GetMeta().GetId()) {
+			addresses.AddAddresses(m, m.GetMeta().GetId())
+		}
+		d.InstanceAddresses = addresses
 	}
 	for _, nic := range c.Spec().GetNetworks() {
 		if n := st.Networks.Get(nic.GetNetworkId()); n != nil && !slices.Contains(d.Networks, n) {

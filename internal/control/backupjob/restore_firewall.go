@@ -85,12 +85,12 @@ func (r *restorer) translateRule(
 	}
 	targets, others := record.Sides(s)
 	for _, old := range record.Subnets(r.savedNetwork(saved.GetSpec().GetNetworkId())) {
-		matched := slices.ContainsFunc(record.PeerSubnets(others), func(p netip.Prefix) bool {
+		matched := slices.ContainsFunc(record.PeerSubnets(others...), func(p netip.Prefix) bool {
 			return p.Overlaps(old) && (record.Denies(s) || p == old)
 		})
 		for _, now := range record.Subnets(n) {
 			if matched && now != old && now.Addr().Is4() == old.Addr().Is4() {
-				others = append(others, record.SubnetPeer(now.String()))
+				others = append(others, &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Subnet{Subnet: now.String()}})
 			}
 		}
 	}
@@ -130,6 +130,11 @@ func (p *plan) instances(st *catalog.State, g *argonv1.App) (list []*argonv1.Mac
 		}
 		list = append(list, &argonv1.Machine{Meta: meta, Spec: g.GetSpec().GetTemplate()})
 	}
+	for address, savedID := range p.definition.GetInstanceAddresses() {
+		if id := successors[savedID]; id != "" && p.old.App == nil { // Existing instances keep their addresses.
+			successors[address] = id
+		}
+	}
 	return list, successors
 }
 
@@ -141,7 +146,6 @@ func (p *plan) firewall(st *catalog.State, restored []*argonv1.Machine, successo
 	st, _ = p.txn.Preview(st)
 	spec := restored[0].GetSpec()
 	for _, id := range record.NetworksOf(spec) {
-		p.succeedAddresses(st, id, restored, successors)
 		if err := successors.InheritRules(st, p.txn, id, !p.isCopy() || p.savedNetwork(id) == nil); err != nil {
 			return err
 		}
@@ -181,46 +185,16 @@ func (p *plan) noteStaleRules(st *catalog.State, networkID string, successors ne
 	}
 }
 
-// succeedAddresses makes a restored workload the successor of the denied parts of a network that it has left.
-// A backup has the addresses of only the first instance. The rules of a bridged network accept only addresses,
-// which an instance does not have until it is created. Those cases get a note.
-func (p *plan) succeedAddresses(
-	st *catalog.State, networkID string, restored []*argonv1.Machine, successors networkops.Successors,
-) {
-	if p.old.App != nil { // The instances keep their addresses.
-		return
-	}
-	n := st.Networks.Get(networkID)
-	lacksAddress := n.GetSpec().GetBridged() != nil && !st.Machines.Has(restored[0].GetMeta().GetId())
-	for rule := range st.RulesFor(networkID) {
-		if !st.Owns(rule) || !record.Denies(rule.GetSpec()) {
-			continue
-		}
-		for _, denied := range record.PartialSubnets(rule.GetSpec(), n) {
-			if record.HasAddressIn(restored[0], denied) {
-				continue
-			}
-			matched := record.HasAddressIn(p.definition.GetMachine(), denied) || record.HasAddressIn(p.old.Machine, denied)
-			if matched {
-				successors[denied.String()] = restored[0].GetMeta().GetId()
-			}
-			if matched && lacksAddress || len(restored) > 1 {
-				p.notef("firewall rule %s may not match the workload's new addresses: check its subnet %v",
-					rule.GetMeta().GetName(), denied)
-			}
-		}
-	}
-}
-
-// matchedBy returns the restored machines whose originals matched one side of a saved rule.
+// matchedBy returns the restored machines whose originals matched one side of a saved rule for network n.
 func matchedBy(
-	side []*argonv1.FirewallPeer, restored []*argonv1.Machine, successors networkops.Successors,
+	side []*argonv1.FirewallPeer, n *argonv1.Network, restored []*argonv1.Machine, successors networkops.Successors,
 ) []*argonv1.Machine {
+	var selected []string
+	for _, peer := range side {
+		selected = append(selected, successors.Of(peer, n)...)
+	}
 	return slices.DeleteFunc(slices.Clone(restored), func(m *argonv1.Machine) bool {
-		named := slices.ContainsFunc(side, func(peer *argonv1.FirewallPeer) bool {
-			return successors[peer.GetMachineId()] == m.GetMeta().GetId()
-		})
-		return !named && !record.MatchesPeers(side, m)
+		return !slices.Contains(selected, m.GetMeta().GetId()) && !record.MatchesPeers(side, m)
 	})
 }
 
@@ -239,12 +213,14 @@ func (p *plan) ensureDenied(
 		}
 	}
 	targets, others := record.Sides(saved.GetSpec())
+	from := p.savedNetwork(saved.GetSpec().GetNetworkId())
 	if len(others) > 0 {
-		if err := p.denyAsPeers(st, saved, proto.CloneOf(spec), matchedBy(others, restored, successors)); err != nil {
+		peers := matchedBy(others, from, restored, successors)
+		if err := p.denyAsPeers(st, saved, proto.CloneOf(spec), peers); err != nil {
 			return err
 		}
 	}
-	return p.denyAsTargets(st, saved, spec, matchedBy(targets, restored, successors))
+	return p.denyAsTargets(st, saved, spec, matchedBy(targets, from, restored, successors))
 }
 
 // denyAsPeers recreates a rule that denied other machines the traffic to or from the given machines.
@@ -266,7 +242,7 @@ func (p *plan) denyAsPeers(
 			limit = min(limit, s.GetPriority())
 		case isVersionOf(rule, saved):
 			machines = slices.DeleteFunc(machines, func(m *argonv1.Machine) bool {
-				return record.MatchesPeers(others, m)
+				return record.MatchesPeers(others, m) || record.HasAddressIn(m, record.PeerSubnets(others...)...)
 			})
 		}
 	}

@@ -277,7 +277,10 @@ func (p *plan) machine(st *catalog.State) (err error) {
 	if err != nil {
 		return err
 	}
-	return p.firewall(st, []*argonv1.Machine{m}, networkops.Successors{saved.GetMeta().GetId(): p.workloadID})
+	successors := networkops.Successors{saved.GetMeta().GetId(): p.workloadID}
+	successors.AddAddresses(saved, p.workloadID)
+	successors.AddAddresses(p.old.Machine, p.workloadID)
+	return p.firewall(st, []*argonv1.Machine{m}, successors)
 }
 
 // machineWithMemory restores a machine as if it had been suspended.

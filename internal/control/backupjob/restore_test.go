@@ -1,7 +1,6 @@
 package backupjob
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -13,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/opstest"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
 )
@@ -157,21 +157,32 @@ func TestRestoreWarnsOfNewerShare(t *testing.T) {
 	}
 }
 
-func TestRestoreOfSeveralInstancesWarnsOfRuleByAddress(t *testing.T) {
-	st, p := catalog.NewState(), planOver(nil)
-	n, rule := &argonv1.Network{}, &argonv1.FirewallRule{}
-	if err := errors.Join(
-		prototext.Unmarshal([]byte(`meta {id: "n" name: "n"} spec {overlay {subnets: "10.1.0.0/24"}}`), n),
-		prototext.Unmarshal([]byte(`meta {id: "r" name: "r"} spec {network_id: "n" from {subnet: "10.1.0.8/30"}}`), rule),
-	); err != nil {
+func TestRuleByAddressFollowsEveryInstance(t *testing.T) {
+	st, n := catalog.NewState(), &argonv1.Network{}
+	if err := prototext.Unmarshal([]byte(`spec {overlay {subnets: "10.1.0.0/24"}}`), n); err != nil {
 		t.Fatal(err)
 	}
-	st.Networks.Put("n", n)
-	st.Firewall.Put("r", rule)
-	for notes, instances := range [][]*argonv1.Machine{{{}}, {{}, {}}} {
-		p.succeedAddresses(st, "n", instances, nil)
-		if len(p.notes) != notes {
-			t.Errorf("%d instances: got the notes %q, want %d", len(instances), p.notes, notes)
-		}
+	g := appWith(t, `instances: 4 template {networks {network_id: "n"}}`)
+	g.Meta = &argonv1.Meta{Id: "old", Name: "web"}
+	for number := uint32(1); number <= 4; number++ {
+		name := fmt.Sprint("web-", number)
+		nic := &argonv1.NetworkInterface{Addresses: []string{fmt.Sprint("10.1.0.", number)}}
+		st.Machines.Put(name, &argonv1.Machine{
+			Meta: &argonv1.Meta{Id: name, Name: name}, InstanceOf: &argonv1.InstanceOf{AppId: "old", Number: number},
+			Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{nic}},
+		})
+	}
+	st.Relink()
+	p, j := planOver(nil), &job{Parts: &ops.Parts{}}
+	var err error
+	p.definition, err = j.define(t.Context(), &capture{Workload: backups.Workload{Meta: g.GetMeta(), App: g}, state: st})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.workloadID = "new"
+	_, successors := p.instances(catalog.NewState(), g)
+	peer := &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Subnet{Subnet: "10.1.0.2/31"}}
+	if got := fmt.Sprint(successors.Of(peer, n)); got != "[new/web-2 new/web-3]" {
+		t.Errorf("the rule passes to %s", got)
 	}
 }

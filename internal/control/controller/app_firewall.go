@@ -2,7 +2,6 @@ package controller
 
 import (
 	"fmt"
-	"net/netip"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -37,11 +36,11 @@ func rulesOutliving(st *catalog.State, m *argonv1.Machine) []proto.Message {
 func checkRulesCoverSurge(st *catalog.State, g *argonv1.App) error {
 	for m := range st.InstancesOf(g.GetMeta().GetId()) {
 		names := func(p *argonv1.FirewallPeer) bool { return p.GetMachineId() == m.GetMeta().GetId() }
-		contains := func(subnet netip.Prefix) bool { return record.HasAddressIn(m, subnet) }
 		for _, id := range record.NetworksOf(m.GetSpec()) {
 			for r := range st.RulesFor(id) {
-				subnets := record.PartialSubnets(r.GetSpec(), st.Networks.Get(id))
-				if slices.ContainsFunc(record.Peers(r.GetSpec()), names) || slices.ContainsFunc(subnets, contains) {
+				peers := record.Peers(r.GetSpec())
+				subnets := record.PartialSubnets(st.Networks.Get(id), peers...)
+				if slices.ContainsFunc(peers, names) || record.HasAddressIn(m, subnets...) {
 					return fmt.Errorf("a firewall rule selects %s by name or address: use a label instead",
 						m.GetMeta().GetName())
 				}

@@ -60,7 +60,7 @@ func rule(st *catalog.State, serverID string, r *argonv1.FirewallRule) Rule {
 		Name: r.GetMeta().GetName(),
 		// An unknown action from a newer version is treated as deny.
 		Out: s.GetEgress(), Allow: s.GetAction() == argonv1.FirewallAction_FIREWALL_ACTION_ALLOW,
-		Anyone: len(others) == 0, Peers: record.PeerSubnets(others), Protocols: protocols(s),
+		Anyone: len(others) == 0, Peers: record.PeerSubnets(others...), Protocols: protocols(s),
 	}
 	for _, p := range s.GetPorts() {
 		is.Ports = append(is.Ports, Ports{uint16(p.GetFirst()), uint16(max(p.GetFirst(), p.GetLast()))})

@@ -164,7 +164,7 @@ func RuleView(st *catalog.State, r *argonv1.FirewallRule) *argonv1.FirewallRuleV
 		v.InactiveReasons = append(v.InactiveReasons, "it applies to no machine in the network")
 	}
 	if !slices.ContainsFunc(in, func(m *argonv1.Machine) bool { return record.MatchesPeers(others, m) }) && len(others) > 0 {
-		if outside := record.PeerSubnets(others); len(outside) == 0 {
+		if outside := record.PeerSubnets(others...); len(outside) == 0 {
 			v.InactiveReasons = append(v.InactiveReasons,
 				"no machine in the network matches "+strings.Join(formatPeers(st, r, others), ", "))
 		} else if why := unreachableSubnetsReason(st, r, outside); why != "" {

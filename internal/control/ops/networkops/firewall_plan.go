@@ -109,8 +109,8 @@ func checkSides(st *catalog.State, r *argonv1.FirewallRule, old *argonv1.Firewal
 		}
 	}
 	for _, p := range others {
-		if p.GetSubnet() == "" && n.GetSpec().GetBridged() != nil {
-			return ops.Invalidf("%s: sources and destinations must be given as addresses: Argon does not know the addresses of other hosts in network %s", is, n.GetMeta().GetName())
+		if p.GetSubnet() == "" && len(record.Subnets(n)) == 0 {
+			return ops.Invalidf("%s: sources and destinations must be given as addresses: Argon does not know the addresses in network %s, which has no subnet", is, n.GetMeta().GetName())
 		}
 	}
 	before := record.Peers(old)

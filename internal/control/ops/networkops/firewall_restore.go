@@ -1,7 +1,7 @@
 package networkops
 
 import (
-	"cmp"
+	"net/netip"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -14,11 +14,37 @@ import (
 
 // This file keeps firewall rules effective for clones and restored workloads, which have new IDs.
 
-// Successors maps the ID of a machine or an instance to the ID of its clone or its restored record. A key
-// can also be a subnet that contained the original's address.
+// Successors maps the ID of a machine or an instance, and each of its addresses, to the ID of its clone or its
+// restored record.
 type Successors map[string]string
 
-// InheritRules adds the successors to the deny rules that name their originals in a network. If takeOver is
+// AddAddresses makes a machine the successor of the addresses of its original, which may be nil.
+func (s Successors) AddAddresses(original *argonv1.Machine, id string) {
+	for _, nic := range original.GetSpec().GetNetworks() {
+		for _, address := range nic.GetAddresses() {
+			s[address] = id
+		}
+	}
+}
+
+// Of returns the sorted IDs of the successors of the machines that a peer in network n selects by ID or by address.
+// A peer that covers a whole subnet of n has no successors.
+func (s Successors) Of(p *argonv1.FirewallPeer, n *argonv1.Network) (ids []string) {
+	if id := s[p.GetMachineId()]; id != "" {
+		return []string{id}
+	}
+	for _, subnet := range record.PartialSubnets(n, p) {
+		for key, id := range s {
+			if address, err := netip.ParseAddr(key); err == nil && subnet.Contains(address) {
+				ids = append(ids, id)
+			}
+		}
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// InheritRules adds the successors to the deny rules that select their originals in a network. If takeOver is
 // set, a successor whose original is not in the network instead replaces the original in all rules.
 func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID string, takeOver bool) error {
 	absent := func(p *argonv1.FirewallPeer) bool { return IsAbsent(st, p, networkID) }
@@ -27,9 +53,10 @@ func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID 
 		for _, side := range []*[]*argonv1.FirewallPeer{&r.Spec.From, &r.Spec.To} {
 			var added []*argonv1.FirewallPeer
 			for _, p := range *side {
-				for _, next := range s.peers(st, p, networkID) {
-					switch {
+				for _, id := range s.Of(p, st.Networks.Get(networkID)) {
+					switch next := record.MachinePeer(id); {
 					case containsPeer(*side, next) || containsPeer(added, next):
+					case record.HasAddressIn(st.Machines.Get(id), record.PeerSubnets(p)...):
 					case takeOver && absent(p):
 						p.Kind = next.GetKind()
 					case record.Denies(r.GetSpec()):
@@ -53,48 +80,18 @@ func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID 
 	return nil
 }
 
-// peers returns the peers that select the successor of a peer, if it has one. The rules of a bridged network
-// accept only addresses in place of a subnet.
-func (s Successors) peers(st *catalog.State, p *argonv1.FirewallPeer, networkID string) (list []*argonv1.FirewallPeer) {
-	id := s[cmp.Or(p.GetMachineId(), p.GetSubnet())]
-	if id == "" {
-		return nil
-	}
-	if p.GetSubnet() == "" || st.Networks.Get(networkID).GetSpec().GetBridged() == nil {
-		return append(list, record.MachinePeer(id))
-	}
-	for _, nic := range st.Machines.Get(id).GetSpec().GetNetworks() {
-		if nic.GetNetworkId() == networkID && len(nic.GetAddresses()) > 0 { // A bridged NIC has one IPv4 address.
-			list = append(list, record.SubnetPeer(nic.GetAddresses()[0]+"/32"))
-		}
-	}
-	return list
-}
-
 // InheritDenyRules adds a clone to the deny rules that select its source by name or by address. The clone must be
 // in txn.
 func InheritDenyRules(st *catalog.State, txn *catalog.Txn, source, clone *argonv1.Machine) error {
 	st, _ = txn.Preview(st)
 	s := Successors{source.GetMeta().GetId(): clone.GetMeta().GetId()}
+	s.AddAddresses(source, clone.GetMeta().GetId())
 	for _, id := range record.NetworksOf(clone.GetSpec()) {
-		s.addAddresses(st, st.Networks.Get(id), source, clone)
 		if err := s.InheritRules(st, txn, id, false); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// addAddresses finds the subnets in a network's rules that contain the source but not the clone. It makes the clone
-// their successor.
-func (s Successors) addAddresses(st *catalog.State, n *argonv1.Network, source, clone *argonv1.Machine) {
-	for rule := range st.RulesFor(n.GetMeta().GetId()) {
-		for _, subnet := range record.PartialSubnets(rule.GetSpec(), n) {
-			if record.HasAddressIn(source, subnet) && !record.HasAddressIn(clone, subnet) {
-				s[subnet.String()] = clone.GetMeta().GetId()
-			}
-		}
-	}
 }
 
 // JoinsNetwork reports whether next has a NIC in a network, or in user mode, where current has none.
