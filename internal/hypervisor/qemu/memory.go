@@ -165,7 +165,7 @@ func (s *saver) save(ctx context.Context, memory *spoolReader, keepRunning bool)
 		return err
 	}
 	if keepRunning {
-		return s.monitor.wait(ctx, s.isRunning)
+		return s.resumeDuringSave(ctx)
 	}
 	memory.complete = true
 	err := s.monitor.wait(ctx, s.migrator.migrationDone)
@@ -232,19 +232,27 @@ func (s *spoolReader) Read(p []byte) (int, error) {
 // the file.
 func (s *spoolReader) Close() error { return s.file.Close() }
 
-// isRunning reports whether the guest's vCPUs are running.
-func (s *saver) isRunning(ctx context.Context) (bool, error) {
-	st, err := s.run.Status(ctx)
-	if err != nil || st.State == hypervisor.Running {
-		return err == nil, err
+// resumeDuringSave resumes a paused guest as soon as QEMU has write-protected its memory for a live save. QEMU 7.2
+// resumes the guest itself, but QEMU 10 restores the run state from before the save.
+func (s *saver) resumeDuringSave(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, protectTimeout)
+	defer cancel()
+	err := s.monitor.wait(ctx, func(ctx context.Context) (bool, error) {
+		m, err := s.monitor.migration(ctx)
+		if err == nil && m.finished() && m.Status != "completed" {
+			err = m.failure()
+		}
+		// The status becomes active before the device state is saved. The first page is saved after the protection.
+		return m.RAM.Pages+m.RAM.ZeroPages > 0, err
+	})
+	if err != nil {
+		return fmt.Errorf("wait for the live save to begin: %w", err)
 	}
-	// Check whether the migration has failed, because the guest would then never resume.
-	m, err := s.monitor.migration(ctx)
-	if err == nil && m.finished() && m.Status != "completed" {
-		return false, m.failure()
-	}
-	return false, err
+	return s.run.Resume(ctx)
 }
+
+// protectTimeout bounds the pause in which QEMU saves the device state and write-protects the memory.
+const protectTimeout = time.Minute
 
 // openStream creates a socket pair, passes one end to QEMU and returns the other.
 func (s *saver) openStream(ctx context.Context) (*net.UnixConn, error) {

@@ -53,6 +53,9 @@ type migration struct {
 		Remaining   uint64 `json:"remaining"`
 		Total       uint64 `json:"total"`
 		Passes      int    `json:"dirty-sync-count"`
+		// Pages and ZeroPages count the pages that have been sent.
+		Pages     uint64 `json:"normal"`
+		ZeroPages uint64 `json:"duplicate"`
 	} `json:"ram"`
 }
 
