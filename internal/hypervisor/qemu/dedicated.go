@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
@@ -110,6 +111,12 @@ func startTimeout(s hypervisor.Spec) time.Duration {
 // prepareProcess applies the settings that the sandboxed QEMU may not change itself. Pinning the
 // process this early makes the kernel allocate its memory on the NUMA nodes of its CPUs.
 func prepareProcess(pid int, s hypervisor.Spec) error {
+	// The server's protection from the OOM killer is inherited. An unprivileged server may be unable to lower a
+	// positive adjustment, which does no harm.
+	err := os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("0"), 0)
+	if err != nil && !errors.Is(err, os.ErrPermission) {
+		return fmt.Errorf("reset QEMU's OOM score adjustment: %w", err)
+	}
 	if usesVFIO(s) {
 		limit := uint64(s.MemoryBytes + memlockMargin)
 		if err := unix.Prlimit(pid, unix.RLIMIT_MEMLOCK, &unix.Rlimit{Cur: limit, Max: limit}, nil); err != nil {

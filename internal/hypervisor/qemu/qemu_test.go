@@ -492,6 +492,21 @@ func TestStatusAndKill(t *testing.T) {
 	}
 }
 
+func TestOOMScoreIsNotInherited(t *testing.T) {
+	process := exec.CommandContext(t.Context(), "sleep", "1d")
+	if err := process.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = process.Wait() })
+	path := fmt.Sprintf("/proc/%d/oom_score_adj", process.Process.Pid)
+	if err := errors.Join(os.WriteFile(path, []byte("999"), 0), prepareProcess(process.Process.Pid, hypervisor.Spec{})); err != nil {
+		t.Fatal(err)
+	}
+	if got := string(must1(os.ReadFile(path))); got != "0\n" {
+		t.Errorf("the adjustment is %q", got)
+	}
+}
+
 // While QEMU is stopped by SIGSTOP, the guest is reported as halted. The guest runs again after
 // SIGCONT.
 func TestHalted(t *testing.T) {
