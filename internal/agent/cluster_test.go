@@ -195,6 +195,28 @@ func TestCrashedGuestIsStartedAgain(t *testing.T) {
 	w.awaitMachineEvent("machine-crashed")
 }
 
+func TestGuestInInternalErrorIsStartedAgain(t *testing.T) {
+	w := newTestCluster(t, "a")
+	w.create(1, "a")
+	w.waitRunning(0)
+	w.hosts["a"].guest().Set(hypervisor.Status{State: hypervisor.Crashed, Reason: "internal-error"})
+	w.until("restarted", func(st *catalog.State) bool {
+		s := st.Machines.Get("m").GetStatus()
+		return s.GetState() == stateRunning && s.GetStarts() == 2
+	})
+	if message := w.awaitEvent("machine", "m", "machine-crashed"); !strings.Contains(message, "internal-error") {
+		t.Errorf("the event does not give the cause: %s", message)
+	}
+}
+
+func TestKVMIsFoundLater(t *testing.T) {
+	w := newTestCluster(t, "a")
+	for _, want := range []argonv1.Acceleration{argonv1.Acceleration_ACCELERATION_TCG, argonv1.Acceleration_ACCELERATION_KVM} {
+		w.until(want.String(), func(st *catalog.State) bool { return st.Servers.Get("a").GetAcceleration() == want })
+		w.hosts["a"].hypervisor.KVM.Store(true)
+	}
+}
+
 func TestGuestThatCannotStartIsTriedAgain(t *testing.T) {
 	w := newTestCluster(t, "a")
 	w.hosts["a"].hypervisor.Fail(errors.New("no such hypervisor"))

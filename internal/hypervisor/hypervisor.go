@@ -267,6 +267,8 @@ const (
 	Paused RunState = "paused"
 	// ShutDown means that the guest has powered itself off.
 	ShutDown RunState = "shutdown"
+	// Crashed means that the hypervisor has stopped the guest, and cannot resume it. Status.Reason gives the cause.
+	Crashed RunState = "crashed"
 	// Receiving means that the guest is waiting for or receiving an incoming migration.
 	Receiving RunState = "receiving"
 	// Switchover means that the guest is paused while the last of its state is sent to the
@@ -302,7 +304,7 @@ type Status struct {
 	Unhealthy bool
 	// HealthFailure is the reason for Unhealthy. It is empty while the guest is still starting.
 	HealthFailure string
-	// Reason is empty unless State is Paused.
+	// Reason is empty unless State is Paused or Crashed.
 	Reason PauseReason
 }
 

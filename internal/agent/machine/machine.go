@@ -242,7 +242,7 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 		return announceReady
 	case awaited:
 		return noMachineStep
-	case !current, disks.endReason != "", g.status.State == hypervisor.ShutDown, supersededByCheckpoint(m, g):
+	case !current, disks.endReason != "", hasEnded(g), supersededByCheckpoint(m, g):
 		return kill
 	case g.isSaving() || record.ToSuspend(m) && !inTransit(g):
 		return noMachineStep // Wait until the save succeeds or fails.
@@ -279,6 +279,11 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 		return change
 	}
 	return noMachineStep
+}
+
+// hasEnded reports whether a guest will never execute again, although its process still exists.
+func hasEnded(g guestSeen) bool {
+	return g.status.State == hypervisor.ShutDown || g.status.State == hypervisor.Crashed
 }
 
 // nextForVCPUs returns the step that pauses or resumes a guest that should stay on this server.

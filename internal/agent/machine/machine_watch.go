@@ -77,7 +77,11 @@ func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, al
 		if crash = "guest process exited unexpectedly"; record.IsContainer(m) {
 			crash = "container exited"
 		}
-		if how := g.handle.ExitReason(); how != "" {
+		how := g.handle.ExitReason()
+		if last := rc.table.statusOf(g); last.State == hypervisor.Crashed {
+			crash, how = "guest crashed", string(last.Reason)
+		}
+		if how != "" {
 			crash += " (" + how + ")"
 		}
 		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-crashed", crash+"; restarting"))

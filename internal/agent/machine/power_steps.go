@@ -6,7 +6,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
 // This file stops, kills, pauses and resumes guests.
@@ -39,8 +38,8 @@ func (rc *Reconciler) pressAgain(ctx context.Context, g *guest) error {
 // under the same assignment. A server that returns from a partition may not know yet that there will be none.
 func (rc *Reconciler) kill(ctx context.Context, m *argonv1.Machine, g *guest, restartReason string) error {
 	rc.table.mu.Lock()
-	// A guest that has already powered itself off does not count as killed.
-	g.killed = g.status.State != hypervisor.ShutDown
+	// A guest that has already powered itself off or crashed does not count as killed.
+	g.killed = !hasEnded(g.guestSeen)
 	stopTimedOut := g.killed && !g.stop.since.IsZero() && !neverRan(g.guestSeen) && !m.GetRun().GetForceStop()
 	if local := rc.table.machines[m.GetMeta().GetId()]; local != nil && local.epoch == g.epoch {
 		local.restartReason = restartReason

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
@@ -16,12 +17,14 @@ import (
 // errNotProbed is returned while guests must wait for the acceleration probe.
 var errNotProbed = errors.New("the server is still probing for hardware acceleration")
 
-// planProbe plans the probe for hardware acceleration, which runs once after the daemon starts and
-// before any guest starts. The probe can be slow.
+// planProbe plans the probe for hardware acceleration, which runs after the daemon starts and before any guest
+// starts. It is repeated while it finds none, because the KVM module may be loaded later.
 func (p *Pass) planProbe() {
 	rc := p.rc
 	server := p.plan.State.Servers.Get(rc.ServerID)
-	if rc.table.probe != nil || server == nil || server.GetWitness() {
+	last := rc.table.probe
+	due := last == nil || last.Reason != "" && !p.plan.Now.Before(rc.table.reprobeAt)
+	if !due || server == nil || server.GetWitness() {
 		return
 	}
 	p.plan.Add("probe", reconcile.Job{Step: "probe", Cancelable: true, Run: func(ctx context.Context) error { return rc.findAcceleration(ctx, server) }})
@@ -32,7 +35,9 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 	if driver == nil {
 		return errors.New("detect hardware acceleration: this server has no driver for virtual machines")
 	}
+	began := rc.Now()
 	probe, err := driver.Probe(ctx)
+	took := rc.Now().Sub(began)
 	if err != nil {
 		return fmt.Errorf("detect hardware acceleration: %w", err)
 	}
@@ -46,7 +51,7 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 	if err != nil && !errors.Is(err, reconcile.ErrStale) {
 		return fmt.Errorf("save the server's hardware acceleration in the catalog: %w", err)
 	}
-	if probe.Reason != "" {
+	if last, _ := rc.probed(); probe.Reason != "" && probe.Reason != last.Reason {
 		rc.emitOnce(ctx, &argonv1.Event{
 			Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "server", SubjectId: rc.ServerID, SubjectName: server.GetMeta().GetName(),
 			Reason: "acceleration-fallback", Message: fmt.Sprintf("guests fall back to %s, which is slow: %s", probe.Acceleration, probe.Reason),
@@ -55,9 +60,16 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 	// Storing the probe's result must be the job's last action. Once the result is stored, the next
 	// reconcile pass no longer plans this job and cancels the job's context.
 	rc.table.mu.Lock()
-	rc.table.probe = &probe
-	rc.table.mu.Unlock()
+	defer rc.table.mu.Unlock()
+	rc.table.probe, rc.table.reprobeDelay = &probe, nextProbeDelay(rc.table.reprobeDelay, took)
+	rc.table.reprobeAt = rc.Now().Add(rc.table.reprobeDelay)
 	return nil
+}
+
+// nextProbeDelay doubles the previous delay within bounds. A probe that runs test guests is slow, and is repeated
+// so rarely that probing takes at most about 3 % of the time.
+func nextProbeDelay(previous, took time.Duration) time.Duration {
+	return max(min(2*previous, 5*time.Minute), time.Second, 30*took)
 }
 
 // accelerationOf converts a hypervisor's acceleration to its API value.

@@ -125,6 +125,8 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 		o.state, o.reason = statePaused, processHalted
 	case g.status.State == hypervisor.Paused && m.GetRun().GetPaused():
 		o.state, o.reason = statePaused, "paused by a user"
+	case g.status.State == hypervisor.Crashed:
+		o.state, o.reason = stateStopping, "crashed: "+string(g.status.Reason)
 	case g.status.State == hypervisor.Paused:
 		o.state, o.reason = statePaused, cmp.Or(disks.waitReason, string(g.status.Reason))
 	case disks.waitReason != "":

@@ -23,6 +23,9 @@ type guestTable struct {
 	consoles map[string]bool
 	// probe is the result of the acceleration probe, or nil until the probe has succeeded.
 	probe *hypervisor.Probe
+	// reprobeAt is when a probe that has found no acceleration is repeated, after a wait of reprobeDelay.
+	reprobeAt    time.Time
+	reprobeDelay time.Duration
 	// firstLeased is the time of the first pass in which this daemon was allowed to start guests.
 	firstLeased time.Time
 	// leaving is set by ShutDown and never cleared.
@@ -131,6 +134,13 @@ func (t *guestTable) addStarted(id string, g *guest) (restartReason string) {
 	m.guests[g.epoch] = g
 	restartReason, m.restartReason = m.restartReason, ""
 	return restartReason
+}
+
+// statusOf returns the last known status of a guest.
+func (t *guestTable) statusOf(g *guest) hypervisor.Status {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return g.status
 }
 
 // refreshStatus queries a guest's status and stores it. It discards the reply if the status was

@@ -12,6 +12,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -29,10 +30,15 @@ type Hypervisor struct {
 	// Census, if set, records every occasion on which two guests run at the same time, so that
 	// tests can detect it.
 	Census *Census
+	// KVM makes Probe find KVM.
+	KVM atomic.Bool
 }
 
 // Probe implements hypervisor.Hypervisor.
 func (h *Hypervisor) Probe(context.Context) (hypervisor.Probe, error) {
+	if h.KVM.Load() {
+		return hypervisor.Probe{Acceleration: hypervisor.KVM}, nil
+	}
 	return hypervisor.Probe{Acceleration: hypervisor.TCG, Reason: "fake hypervisor"}, nil
 }
 

@@ -65,6 +65,9 @@ func (r *runControl) status(ctx context.Context) (hypervisor.Status, error) {
 	if state, ok := runStates[answer.Status]; ok {
 		return hypervisor.Status{State: state}, nil
 	}
+	if slices.Contains(crashStates, answer.Status) {
+		return hypervisor.Status{State: hypervisor.Crashed, Reason: hypervisor.PauseReason(answer.Status)}, nil
+	}
 	reason, ok := pauseReasons[answer.Status]
 	if !ok {
 		reason = hypervisor.PauseReason(answer.Status)
@@ -72,7 +75,7 @@ func (r *runControl) status(ctx context.Context) (hypervisor.Status, error) {
 	return hypervisor.Status{State: hypervisor.Paused, Reason: reason}, nil
 }
 
-// runStates and pauseReasons translate QEMU's RunState (qapi/run-state.json). Any state not listed
+// runStates, crashStates and pauseReasons translate QEMU's RunState (qapi/run-state.json). Any state not listed
 // also counts as paused.
 var (
 	runStates = map[string]hypervisor.RunState{
@@ -83,6 +86,7 @@ var (
 		"finish-migrate": hypervisor.Switchover,
 		"postmigrate":    hypervisor.Migrated,
 	}
+	crashStates  = []string{"internal-error", "guest-panicked"}
 	pauseReasons = map[string]hypervisor.PauseReason{
 		"paused":    hypervisor.ByRequest,
 		"io-error":  hypervisor.ByDisk,
