@@ -211,8 +211,10 @@ func TestGuestInInternalErrorIsStartedAgain(t *testing.T) {
 
 func TestKVMIsFoundLater(t *testing.T) {
 	w := newTestCluster(t, "a")
-	for _, want := range []argonv1.Acceleration{argonv1.Acceleration_ACCELERATION_TCG, argonv1.Acceleration_ACCELERATION_KVM} {
-		w.until(want.String(), func(st *catalog.State) bool { return st.Servers.Get("a").GetAcceleration() == want })
+	for _, want := range []string{"tcg", "kvm"} {
+		w.until(want, func(st *catalog.State) bool {
+			return record.FormatEnum(st.Servers.Get("a").GetAcceleration()) == want
+		})
 		w.hosts["a"].hypervisor.KVM.Store(true)
 	}
 }

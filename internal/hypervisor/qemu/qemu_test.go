@@ -498,8 +498,9 @@ func TestOOMScoreIsNotInherited(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = process.Wait() })
-	path := fmt.Sprintf("/proc/%d/oom_score_adj", process.Process.Pid)
-	if err := errors.Join(os.WriteFile(path, []byte("999"), 0), prepareProcess(process.Process.Pid, hypervisor.Spec{})); err != nil {
+	pid := process.Process.Pid
+	path := fmt.Sprintf("/proc/%d/oom_score_adj", pid)
+	if err := errors.Join(os.WriteFile(path, []byte("999"), 0), prepareProcess(pid, hypervisor.Spec{})); err != nil {
 		t.Fatal(err)
 	}
 	if got := string(must1(os.ReadFile(path))); got != "0\n" {
