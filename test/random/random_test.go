@@ -40,6 +40,8 @@ const (
 	dirVariable = "ARGON_RANDOM_DIR"
 	// hangTimeout is the real time after which a cluster without progress counts as hung.
 	hangTimeout = time.Minute
+	// maxRevision is far above the number of catalog writes that a sequence needs.
+	maxRevision = 30_000
 )
 
 // TestRandom runs random sequences against simulated servers. Each sequence has its own process, so
@@ -177,6 +179,10 @@ func watchCatalog(view *catalog.View, ticked *atomic.Bool) {
 		after := view.State()
 		if err := CheckChange(before, after); err != nil {
 			console{}.Errorf("%v", err)
+		}
+		if after.Revision > maxRevision {
+			debug.SetTraceback("all")
+			panic("the catalog is being written in a loop")
 		}
 		before = after
 		select {

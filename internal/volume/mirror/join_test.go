@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -50,4 +52,41 @@ func TestJoinDuringPromise(t *testing.T) {
 			checkAsked(d)
 		})
 	}
+}
+
+// The controller may remove an out-of-sync replica while the primary proposes it for the in-sync set.
+func TestRemovedReplicaIsNotProposedAgain(t *testing.T) {
+	v := testVolume(inSyncState, behindState)
+	v.SizeBytes = wire.Grain
+	c := servingCore(t, v)
+	if answerAll(c, 0, c.PeerUp(0, 2, 1, wire.Info{Incarnation: 1, Health: wire.Good})); !c.inProposal(2) {
+		t.Fatal("the replica was not proposed")
+	}
+	v = proto.CloneOf(v)
+	v.Replicas[1].State = argonv1.ReplicaState_REPLICA_STATE_REMOVING
+	commitAll(t, c, v)
+}
+
+// The controller cancels a rollback whose snapshot is lost, possibly just before the primary reports it.
+func TestCanceledRollbackIsNotProposedAgain(t *testing.T) {
+	v := testVolume(inSyncState)
+	c := servingCore(t, v)
+	c.rollback.flushed = true
+	c.Tick(0)
+	commitAll(t, c, proto.CloneOf(v))
+}
+
+// commitAll applies the Core's proposals to v, and fails if they do not end.
+func commitAll(t *testing.T, c *Core, v *argonv1.Volume) {
+	t.Helper()
+	for range 10 {
+		if c.proposed == nil {
+			return
+		}
+		if err := Apply(v, c.SendProposal(), time.Unix(1, 0)); err != nil {
+			t.Fatal(err)
+		}
+		answerAll(c, 0, c.Committed(0, proto.CloneOf(v)))
+	}
+	t.Fatalf("the Core still proposes %+v", *c.proposed)
 }

@@ -115,6 +115,7 @@ func (p *peer) update(r *argonv1.Replica) {
 
 // syncPeers updates the Core's peers after another component has changed the volume's record. It
 // adds the new replicas, and removes the out-of-sync replicas that were deleted from the record.
+// A replica in the pending proposal stays until the outcome is known.
 func (c *Core) syncPeers(v *argonv1.Volume) {
 	recorded := map[uint32]*argonv1.Replica{}
 	for _, r := range v.GetReplicas() {
@@ -131,7 +132,7 @@ func (c *Core) syncPeers(v *argonv1.Volume) {
 		}
 	}
 	for _, p := range slices.Clone(c.peers) {
-		if recorded[p.id] == nil && p.role != member && p.role != leaving && !p.caughtUp {
+		if recorded[p.id] == nil && p.role != member && p.role != leaving && !c.inProposal(p.id) {
 			c.remove(p)
 		}
 	}

@@ -96,9 +96,10 @@ func (c *Core) reverted(o *op) {
 	c.rollback.done += o.len
 }
 
-// rollbackRecorded completes a rollback and unblocks client requests.
+// rollbackRecorded completes a rollback and unblocks client requests. The controller may have canceled the
+// rollback before it was proposed.
 func (c *Core) rollbackRecorded(snapshot uint32) {
-	if snapshot == 0 {
+	if canceled := c.rollback.flushed && !c.rollback.due(c.volume); snapshot == 0 && !canceled {
 		return
 	}
 	if s := c.snapshotRecord(snapshot); s != nil {
