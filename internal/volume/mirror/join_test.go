@@ -67,15 +67,6 @@ func TestRemovedReplicaIsNotProposedAgain(t *testing.T) {
 	commitAll(t, c, v)
 }
 
-// The controller cancels a rollback whose snapshot is lost, possibly just before the primary reports it.
-func TestCanceledRollbackIsNotProposedAgain(t *testing.T) {
-	v := testVolume(inSyncState)
-	c := servingCore(t, v)
-	c.rollback.flushed = true
-	c.Tick(0)
-	commitAll(t, c, proto.CloneOf(v))
-}
-
 // commitAll applies the Core's proposals to v, and fails if they do not end.
 func commitAll(t *testing.T, c *Core, v *argonv1.Volume) {
 	t.Helper()

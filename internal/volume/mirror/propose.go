@@ -80,7 +80,7 @@ func (c *Core) propose(p Proposal) {
 		p.Size = c.grow.to
 	}
 	if c.rollback.flushed {
-		p.RolledBack = c.volume.GetRollbackTo()
+		p.RolledBack = c.rollback.snapshot
 	}
 	c.proposed, c.proposedAt, c.proposalSent = &p, c.now, false
 	c.emit(Effect{Propose: &p})

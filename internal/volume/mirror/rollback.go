@@ -17,6 +17,8 @@ import (
 
 // rollback is the state of a rollback in progress.
 type rollback struct {
+	// snapshot is the rollback's target. It differs from the record if the controller has canceled the rollback.
+	snapshot uint32
 	todo     []byte
 	listing  bool
 	listedTo int64
@@ -32,15 +34,22 @@ type rollback struct {
 // due reports whether the volume's record requests a rollback that has not been marked as done.
 func (*rollback) due(v *argonv1.Volume) bool { return v.GetRollbackTo() != 0 }
 
-// tryRollback advances a rollback that is due.
+// waiting reports whether the rollback waits for an operation, or for the commit of its result.
+func (r *rollback) waiting() bool { return r.listing || r.chunks > 0 || r.flushing || r.flushed }
+
+// tryRollback advances a rollback that is due. It first discards the progress of a canceled rollback.
 func (c *Core) tryRollback() {
-	r := &c.rollback
-	if !r.due(c.volume) || r.flushed || r.flushing {
+	r, wanted := &c.rollback, c.volume.GetRollbackTo()
+	if r.snapshot != wanted && !r.waiting() {
+		*r = rollback{snapshot: wanted}
+		c.startBlocked()
+	}
+	if wanted == 0 || r.snapshot != wanted || r.flushed || r.flushing {
 		return
 	}
-	s := c.snapshotRecord(c.volume.GetRollbackTo())
+	s := c.snapshotRecord(wanted)
 	if s.GetState() != argonv1.SnapshotState_SNAPSHOT_STATE_READY {
-		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "rollback-failed", fmt.Sprint(c.volume.GetRollbackTo()), "rollback failed: the snapshot no longer exists; the volume is unchanged")
+		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "rollback-failed", fmt.Sprint(wanted), "rollback failed: the snapshot no longer exists; the volume is unchanged")
 		r.flushed = true
 		return
 	}
@@ -96,10 +105,9 @@ func (c *Core) reverted(o *op) {
 	c.rollback.done += o.len
 }
 
-// rollbackRecorded completes a rollback and unblocks client requests. The controller may have canceled the
-// rollback before it was proposed.
+// rollbackRecorded completes a rollback and unblocks client requests.
 func (c *Core) rollbackRecorded(snapshot uint32) {
-	if canceled := c.rollback.flushed && !c.rollback.due(c.volume); snapshot == 0 && !canceled {
+	if snapshot == 0 {
 		return
 	}
 	if s := c.snapshotRecord(snapshot); s != nil {
