@@ -466,16 +466,29 @@ func TestLastBackupOfARemovedDiskStays(t *testing.T) {
 	shop.ok("GetBackup", `{"name": %q}`, ids[1])
 }
 
+const lanWithSubnet = `{"name": "lan", "spec": {"bridged":
+	{"bridge": "br0", "subnets": ["192.0.2.0/24"], "range": "192.0.2.100-192.0.2.150"}}}`
+
+func TestCopiesLeaveRulesOfSharedNetworkAlone(t *testing.T) {
+	w := newBackupSite(t)
+	w.changeServer("A", func(s *argonv1.Server) { s.Bridges = []string{"br0"} })
+	w.root.ok("CreateNetwork", lanWithSubnet)
+	w.root.ok("SetProject", `{"name": "shop", "spec": {"networkIds": ["lan"], "hostAccess": ["HOST_ACCESS_EMULATION"]}}`)
+	w.addMachine(w.root.in("shop"), `"networks": [{"networkId": "lan", "addresses": ["192.0.2.9"]}]`)
+	w.addRule(w.root, "by-address", "lan", "DENY", `, "from": [{"subnet": "192.0.2.9"}]`)
+	w.run(w.shop, "CreateBackup", `{"name": "machine/db"}`)
+	w.run(w.shop, "RestoreBackup", `{"name": "machine/db", "newName": "copy"}`)
+	w.shop.ok("CopyMachine", `{"name": "db", "copy": "clone", "stopped": true}`)
+	if rule := catalog.Named(&w.current("").Firewall, "by-address"); len(rule.GetSpec().GetFrom()) != 1 {
+		t.Errorf("a tenant has changed the rule to %v", rule)
+	}
+}
+
 func TestCopiesInBridgedNetworkKeepDenyRuleByAddress(t *testing.T) {
 	w := newBackupSite(t)
 	shop := w.root.in("shop")
-	_, err := w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error {
-		s.Bridges = []string{"br0"}
-		return nil
-	})
-	w.must(err)
-	shop.ok("CreateNetwork", `{"name": "lan", "spec": {"bridged":
-		{"bridge": "br0", "subnets": ["192.0.2.0/24"], "range": "192.0.2.100-192.0.2.150"}}}`)
+	w.changeServer("A", func(s *argonv1.Server) { s.Bridges = []string{"br0"} })
+	shop.ok("CreateNetwork", lanWithSubnet)
 	w.addMachine(shop, `"networks": [{"networkId": "lan", "addresses": ["192.0.2.9"]}]`)
 	w.addRule(shop, "by-address", "lan", "DENY", `, "from": [{"subnet": "192.0.2.9"}]`)
 	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)

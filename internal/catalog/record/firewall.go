@@ -51,9 +51,9 @@ func PartialSubnets(n *argonv1.Network, peers ...*argonv1.FirewallPeer) []netip.
 	})
 }
 
-// HasAddressIn reports whether one of a machine's NICs has an address in one of the subnets.
-func HasAddressIn(m *argonv1.Machine, subnets ...netip.Prefix) bool {
-	for _, nic := range m.GetSpec().GetNetworks() {
+// HasAddressIn reports whether one of the NICs in a spec has an address in one of the subnets.
+func HasAddressIn(spec *argonv1.MachineSpec, subnets ...netip.Prefix) bool {
+	for _, nic := range spec.GetNetworks() {
 		for _, text := range nic.GetAddresses() {
 			address, _ := netip.ParseAddr(text) // No subnet contains an invalid address.
 			if slices.ContainsFunc(subnets, func(subnet netip.Prefix) bool { return subnet.Contains(address) }) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"math"
 	"net/netip"
 	"slices"
@@ -130,7 +131,10 @@ func (p *plan) instances(st *catalog.State, g *argonv1.App) (list []*argonv1.Mac
 		}
 		list = append(list, &argonv1.Machine{Meta: meta, Spec: g.GetSpec().GetTemplate()})
 	}
-	for address, savedID := range p.definition.GetInstanceAddresses() {
+	addresses, first := networkops.Successors{}, p.definition.GetMachine()
+	addresses.AddAddresses(first, first.GetMeta().GetId()) // Older backups lack the addresses of the other instances.
+	maps.Copy(addresses, p.definition.GetInstanceAddresses())
+	for address, savedID := range addresses {
 		if id := successors[savedID]; id != "" && p.old.App == nil { // Existing instances keep their addresses.
 			successors[address] = id
 		}
@@ -242,7 +246,7 @@ func (p *plan) denyAsPeers(
 			limit = min(limit, s.GetPriority())
 		case isVersionOf(rule, saved):
 			machines = slices.DeleteFunc(machines, func(m *argonv1.Machine) bool {
-				return record.MatchesPeers(others, m) || record.HasAddressIn(m, record.PeerSubnets(others...)...)
+				return record.MatchesPeers(others, m) || record.HasAddressIn(m.GetSpec(), record.PeerSubnets(others...)...)
 			})
 		}
 	}

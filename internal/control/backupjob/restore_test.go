@@ -180,9 +180,15 @@ func TestRuleByAddressFollowsEveryInstance(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.workloadID = "new"
-	_, successors := p.instances(catalog.NewState(), g)
-	peer := &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Subnet{Subnet: "10.1.0.2/31"}}
-	if got := fmt.Sprint(successors.Of(peer, n)); got != "[new/web-2 new/web-3]" {
-		t.Errorf("the rule passes to %s", got)
+	expect := func(subnet, want string) {
+		t.Helper()
+		_, successors := p.instances(catalog.NewState(), g)
+		peer := &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_Subnet{Subnet: subnet}}
+		if got := fmt.Sprint(successors.Of(peer, n)); got != want {
+			t.Errorf("a rule for %s passes to %s, want %s", subnet, got, want)
+		}
 	}
+	expect("10.1.0.2/31", "[new/web-2 new/web-3]")
+	p.definition.InstanceAddresses = nil // as in an older backup
+	expect("10.1.0.1/32", "[new/web-1]")
 }

@@ -40,7 +40,7 @@ func checkRulesCoverSurge(st *catalog.State, g *argonv1.App) error {
 			for r := range st.RulesFor(id) {
 				peers := record.Peers(r.GetSpec())
 				subnets := record.PartialSubnets(st.Networks.Get(id), peers...)
-				if slices.ContainsFunc(peers, names) || record.HasAddressIn(m, subnets...) {
+				if slices.ContainsFunc(peers, names) || record.HasAddressIn(m.GetSpec(), subnets...) {
 					return fmt.Errorf("a firewall rule selects %s by name or address: use a label instead",
 						m.GetMeta().GetName())
 				}

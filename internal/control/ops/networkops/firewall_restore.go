@@ -45,10 +45,14 @@ func (s Successors) Of(p *argonv1.FirewallPeer, n *argonv1.Network) (ids []strin
 }
 
 // InheritRules adds the successors to the deny rules that select their originals in a network. If takeOver is
-// set, a successor whose original is not in the network instead replaces the original in all rules.
+// set, a successor whose original is not in the network instead replaces the original in all rules. The rules of
+// a shared network belong to another project, and stay as they are.
 func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID string, takeOver bool) error {
 	absent := func(p *argonv1.FirewallPeer) bool { return IsAbsent(st, p, networkID) }
 	for old := range st.RulesFor(networkID) {
+		if !st.Owns(old) {
+			continue
+		}
 		r := proto.CloneOf(old)
 		for _, side := range []*[]*argonv1.FirewallPeer{&r.Spec.From, &r.Spec.To} {
 			var added []*argonv1.FirewallPeer
@@ -56,7 +60,7 @@ func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID 
 				for _, id := range s.Of(p, st.Networks.Get(networkID)) {
 					switch next := record.MachinePeer(id); {
 					case containsPeer(*side, next) || containsPeer(added, next):
-					case record.HasAddressIn(st.Machines.Get(id), record.PeerSubnets(p)...):
+					case record.HasAddressIn(specOf(st, id), record.PeerSubnets(p)...):
 					case takeOver && absent(p):
 						p.Kind = next.GetKind()
 					case record.Denies(r.GetSpec()):
@@ -126,10 +130,15 @@ func KeepAntiSpoofing(saved, current []*argonv1.NetworkInterface) (changed bool)
 // IsAbsent reports whether a peer names a machine that was removed or is not in the network.
 func IsAbsent(st *catalog.State, p *argonv1.FirewallPeer, networkID string) bool {
 	id := p.GetMachineId()
+	return id != "" && !record.HasNIC(specOf(st, id), networkID)
+}
+
+// specOf returns the spec of a machine, the template of an instance that does not exist yet, or nil.
+func specOf(st *catalog.State, id string) *argonv1.MachineSpec {
 	if appID, _, ok := record.ParsePendingInstance(id); ok {
-		return !record.HasNIC(st.Apps.Get(appID).GetSpec().GetTemplate(), networkID)
+		return st.Apps.Get(appID).GetSpec().GetTemplate()
 	}
-	return id != "" && !record.HasNIC(st.Machines.Get(id).GetSpec(), networkID)
+	return st.Machines.Get(id).GetSpec()
 }
 
 // PlanRestoredRule validates a rule from a backup, and adds it to a transaction. The rule may name machines
