@@ -91,8 +91,7 @@ func (p *Pass) planReport(m *argonv1.Machine, o observation) {
 func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 	rc, key := p.rc, "machine/"+id
 	if epoch := m.GetAssignment().GetEpoch(); reconcile.AssignedTo(m, rc.ServerID) && epoch != local.epoch {
-		local.epoch, local.restartAt, local.crash, local.crashes = epoch, time.Time{}, "", 0
-		local.restartReason = ""
+		local.epoch, local.failures = epoch, failures{}
 		p.plan.ResetBackoff(key)
 	}
 	seen := p.observeMachine(key, m, local)

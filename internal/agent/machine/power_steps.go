@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -42,7 +43,7 @@ func (rc *Reconciler) kill(ctx context.Context, m *argonv1.Machine, g *guest, re
 	g.killed = !hasEnded(g.guestSeen)
 	stopTimedOut := g.killed && !g.stop.since.IsZero() && !neverRan(g.guestSeen) && !m.GetRun().GetForceStop()
 	if local := rc.table.machines[m.GetMeta().GetId()]; local != nil && local.epoch == g.epoch {
-		local.restartReason = restartReason
+		local.restartReason = cmp.Or(local.restartReason, restartReason) // A kill may be repeated.
 	}
 	rc.table.mu.Unlock()
 	if err := g.handle.Kill(ctx); err != nil {

@@ -31,7 +31,7 @@ func TestStatusAfterServerReturns(t *testing.T) {
 func TestCrashCountEndsAfterLongRun(t *testing.T) {
 	m, g := placed(wantRunning), &guest{since: noon}
 	g.adopted = true
-	local := &machine{crashes: 2, guests: map[uint64]*guest{0: g}}
+	local := &machine{failures: failures{crashes: 2}, guests: map[uint64]*guest{0: g}}
 	for uptime, want := range map[time.Duration]uint32{time.Second: 2, longRun: 0} {
 		observation{state: stateRunning, crashes: local.recentCrashes(noon.Add(uptime))}.apply(m, "a", noon)
 		if got := m.GetStatus().GetCrashes(); got != want {

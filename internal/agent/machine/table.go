@@ -32,15 +32,20 @@ type guestTable struct {
 	leaving bool
 }
 
-// machine is the local state of a machine.
-type machine struct {
-	guests map[uint64]*guest // by epoch
+// failures describes why the guests of one assignment have ended.
+type failures struct {
 	// crashes counts consecutive unexpected guest exits. The next guest starts after restartAt.
 	crashes   int
 	restartAt time.Time
 	crash     string
 	// restartReason explains why the agent has killed the previous guest, until the next one starts.
 	restartReason string
+}
+
+// machine is the local state of a machine.
+type machine struct {
+	guests map[uint64]*guest // by epoch
+	failures
 	// epoch is the epoch of the last assignment seen. Failures under an earlier assignment are
 	// forgotten, because the new one may have a different spec.
 	epoch uint64

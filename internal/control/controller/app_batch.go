@@ -29,9 +29,6 @@ type batch struct {
 func (p *Planner) beginBatch(g *argonv1.App) (end func()) {
 	id := g.GetMeta().GetId()
 	p.batch = batch{problems: p.instanceProblems[id]}
-	if p.batch.problems == nil {
-		p.batch.problems = map[uint32]string{}
-	}
 	delete(p.instanceProblems, id)
 	return func() {
 		if p.batch.incomplete {
@@ -51,6 +48,9 @@ func (p *Planner) attempt(number uint32, plan func() (problem string)) string {
 		p.batch.incomplete = true
 	default:
 		if problem := plan(); problem != "" {
+			if p.batch.problems == nil {
+				p.batch.problems = map[uint32]string{}
+			}
 			p.batch.problems[number] = problem
 			p.batch.failures++
 		}

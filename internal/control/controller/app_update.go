@@ -121,13 +121,13 @@ func (p *Planner) rollBack(g *argonv1.App, failure *argonv1.FailedUpdate) error 
 	next.Revision++
 	next.FailedUpdate = proto.CloneOf(failure)
 	next.FailedUpdate.RolledBack = true
+	message := fmt.Sprintf("rolled back to revision %d: %s", previous.GetRevision(), failure.GetReason())
+	if appops.KeepPortsIfTaken(p.st, next) {
+		message = join(message, "the ports remain as they are, because another workload has a former one")
+	}
 	records, err := appops.PlanAutomaticRollback(p.st, next)
 	if err != nil {
 		return err
-	}
-	message := fmt.Sprintf("rolled back to revision %d: %s", previous.GetRevision(), failure.GetReason())
-	if !slices.EqualFunc(next.GetSpec().GetTemplate().GetPorts(), previous.GetSpec().GetTemplate().GetPorts(), samePort) {
-		message = join(message, "the ports remain as they are, because another workload has a former one")
 	}
 	p.act(Action{
 		Why: fmt.Sprintf("app %s %s", g.GetMeta().GetName(), message), Put: records,
@@ -135,8 +135,6 @@ func (p *Planner) rollBack(g *argonv1.App, failure *argonv1.FailedUpdate) error 
 	})
 	return nil
 }
-
-func samePort(a, b *argonv1.PublishedPort) bool { return proto.Equal(a, b) }
 
 // pauseUpdate records in the app's status why its rolling update cannot proceed.
 // Planner.updateAppStatus clears that reason when the failed instance recovers.

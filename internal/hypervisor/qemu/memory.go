@@ -239,7 +239,7 @@ func (s *saver) resumeDuringSave(ctx context.Context) error {
 	defer cancel()
 	err := s.monitor.wait(ctx, func(ctx context.Context) (bool, error) {
 		m, err := s.monitor.migration(ctx)
-		if err == nil && m.finished() && m.Status != "completed" {
+		if err == nil && m.aborted() {
 			err = m.failure()
 		}
 		// The status becomes active before the device state is saved. The first page is saved after the protection.

@@ -80,6 +80,9 @@ func (m *migration) finished() bool {
 	return false
 }
 
+// aborted reports whether a migration has begun, and has ended without success.
+func (m *migration) aborted() bool { return m.finished() && m.Status != "" && m.Status != "completed" }
+
 func (m *migration) failure() error {
 	return fmt.Errorf("QEMU aborted the migration (%s): %s", m.Status, m.Error)
 }
@@ -421,7 +424,7 @@ func (mg *migrator) migrationDone(ctx context.Context) (bool, error) {
 	switch {
 	case err != nil || m.Status == "completed":
 		return err == nil, err
-	case m.finished() && m.Status != "":
+	case m.aborted():
 		return false, m.failure()
 	}
 	return false, nil

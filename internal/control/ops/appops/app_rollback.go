@@ -15,18 +15,25 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
+// KeepPortsIfTaken gives g, the result of an automatic rollback, the app's current ports if another workload has
+// taken a former one, as when two apps have swapped their ports. It reports whether it has done so.
+func KeepPortsIfTaken(st *catalog.State, g *argonv1.App) bool {
+	st = st.InProjectOf(g)
+	taken := slices.ContainsFunc(g.GetSpec().GetTemplate().GetPorts(), func(p *argonv1.PublishedPort) bool {
+		return machineops.OtherPublisher(st, g.GetMeta().GetName(), p) != ""
+	})
+	if taken {
+		g.Spec.Template.Ports = proto.CloneOf(st.Apps.Get(g.GetMeta().GetId()).GetSpec().GetTemplate()).GetPorts()
+	}
+	return taken
+}
+
 // PlanAutomaticRollback validates and admits the app record that results from an automatic rollback. It
 // returns the records to write in one transaction: g, and the records that must not change meanwhile.
-// It performs no I/O, but may modify g. The app keeps its current ports if another workload has a former one.
+// It performs no I/O, but may modify g.
 func PlanAutomaticRollback(st *catalog.State, g *argonv1.App) (records []proto.Message, err error) {
 	st = st.InProjectOf(g)
 	current := st.Apps.Get(g.GetMeta().GetId())
-	moved := func(p *argonv1.PublishedPort) bool {
-		return machineops.OtherPublisher(st, g.GetMeta().GetName(), p) != ""
-	}
-	if slices.ContainsFunc(g.GetSpec().GetTemplate().GetPorts(), moved) { // as when two apps have swapped their ports
-		g.Spec.Template.Ports = proto.CloneOf(current.GetSpec().GetTemplate()).GetPorts()
-	}
 	if err := runSteps(st, proto.CloneOf(g), planSpec, checkVolumesRemain); err != nil {
 		return nil, err
 	}
