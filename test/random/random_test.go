@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"iter"
 	"log/slog"
 	"math/rand/v2"
 	"os"
@@ -20,6 +21,7 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/controller"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/test/random/simcluster"
@@ -41,7 +43,7 @@ const (
 	// hangTimeout is the real time after which a cluster without progress counts as hung.
 	hangTimeout = time.Minute
 	// maxRevision is far above the number of catalog writes that a sequence needs.
-	maxRevision = 30_000
+	maxRevision = 10_000
 )
 
 // TestRandom runs random sequences against simulated servers. Each sequence has its own process, so
@@ -182,7 +184,8 @@ func watchCatalog(view *catalog.View, ticked *atomic.Bool) {
 		}
 		if after.Revision > maxRevision {
 			debug.SetTraceback("all")
-			panic("the catalog is being written in a loop")
+			panic(fmt.Sprint("the catalog is being written in a loop: ",
+				changedSince(before, &after.Machines), changedSince(before, &after.Volumes), changedSince(before, &after.Apps)))
 		}
 		before = after
 		select {
@@ -191,6 +194,13 @@ func watchCatalog(view *catalog.View, ticked *atomic.Bool) {
 		}
 		ticked.Store(true)
 	}
+}
+
+// changedSince returns the records of a table that were written after the given state.
+func changedSince[R record.Named](before *catalog.State, table interface{ Values() iter.Seq[R] }) []R {
+	return slices.DeleteFunc(slices.Collect(table.Values()), func(r R) bool {
+		return r.GetMeta().GetRevision() <= before.Revision
+	})
 }
 
 // detectHang runs outside the bubble. An endless loop or a deadlock stops the simulated clock.

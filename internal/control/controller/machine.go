@@ -120,14 +120,9 @@ func (p *Planner) place(m *argonv1.Machine) {
 	next := proto.CloneOf(m)
 	p.endMigration(next, fmt.Sprintf("server %s was lost", p.name(m.GetAssignment().GetServerId())))
 	var events []*argonv1.Event
-	prefix := ""
-	switch {
-	case record.Restarting(m.GetAssignment()) && !p.lost(m.GetAssignment().GetServerId()):
-		prefix = "restarting"
-	case m.GetAssignment().GetServerId() != "" && !p.lost(m.GetAssignment().GetServerId()):
-		prefix = fmt.Sprintf("moved off server %s", p.name(m.GetAssignment().GetServerId()))
-	case m.GetAssignment().GetServerId() != "":
-		prefix = fmt.Sprintf("server %s is lost", p.name(m.GetAssignment().GetServerId()))
+	prefix, from := "", m.GetAssignment().GetServerId()
+	if from != "" && p.lost(from) {
+		prefix = fmt.Sprintf("server %s is lost", p.name(from))
 		if !strings.HasPrefix(m.GetStatus().GetReason(), prefix) {
 			events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-lost", prefix))
 		}
@@ -171,6 +166,8 @@ func (p *Planner) place(m *argonv1.Machine) {
 	if record.Restarting(m.GetAssignment()) {
 		next.Run.ForceStop = false
 		prefix = "restarted"
+	} else if from != "" && prefix == "" {
+		prefix = "moved off server " + p.name(from)
 	}
 	to := "starting on " + p.name(serverID)
 	p.setStatus(next, argonv1.MachineState_MACHINE_STATE_PENDING, join(prefix, to))
@@ -260,9 +257,16 @@ func (p *Planner) setStatus(m *argonv1.Machine, state argonv1.MachineState, reas
 	m.Status = next
 }
 
-// setWaiting marks a machine as pending without changing its assignment. If the machine had a guest,
-// its status keeps the reported state, because its server may return and resume that guest.
+// setWaiting marks a machine as pending. A machine on a lost server keeps its assignment. If it had a guest, its
+// status keeps the reported state, because the server may return and resume that guest.
+//
+// A machine that has stopped on a live server is unassigned. That server's agent writes the status as long as the
+// machine is assigned to it, so the agent and the controller would otherwise overwrite each other without end.
 func (p *Planner) setWaiting(m *argonv1.Machine, reason string) {
+	if on := m.GetAssignment().GetServerId(); on != "" && !p.lost(on) {
+		workload.Unassign(m.Assignment)
+		m.Run.ForceStop = false
+	}
 	var before *argonv1.ReportedState
 	if record.Interrupted(m) {
 		before = record.LastReport(m)

@@ -78,6 +78,17 @@ func TestMachines(t *testing.T) {
 			events: []string{"machine-placed"},
 		},
 		{
+			name: "restart: unassigned while it waits",
+			cluster: func() fixture {
+				f := newFixture("a", "b")
+				m := f.machine("m", "a", run, stopped)
+				m.Assignment.Move = &argonv1.Move{FromServerId: "a", Epoch: m.GetAssignment().GetEpoch(), Restart: true}
+				m.Spec.VolumeIds = []string{"gone"}
+				return f
+			},
+			want: &wantMachine{"", 3, pending, "volume gone no longer exists"},
+		},
+		{
 			name: "restart: still running",
 			cluster: func() fixture {
 				f := newFixture("a", "b")
