@@ -49,6 +49,8 @@ type Options struct {
 	Tick time.Duration
 	// StartLimit is the maximum number of concurrent guest starts. Zero means no limit.
 	StartLimit int
+	// PauseTimeout is machine.Options.PauseTimeout.
+	PauseTimeout time.Duration
 	// Passed is called after each reconcile pass with its duration. It may be nil.
 	Passed func(time.Duration)
 	Log    *slog.Logger
@@ -94,6 +96,7 @@ func New(o Options) *Agent {
 	a.machines = machine.New(env, a.jobs, machine.Options{
 		Volumes: a.volumes, Ports: o.Ports, Networks: o.Networks, Dirs: o.Dirs, Seeds: o.Seeds, Devices: o.Devices,
 		ImagePath: o.ImagePath, Hypervisors: o.Hypervisors, Transport: o.Transport, StartLimit: o.StartLimit,
+		PauseTimeout: o.PauseTimeout,
 	})
 	a.shutdown = shutdown.New(env, a.machines, o.Identity)
 	return a

@@ -178,7 +178,7 @@ func TestCheckpointFails(t *testing.T) {
 			w.create(2, "a", "b")
 			m := w.waitRunning(0)
 			h := w.hosts[m.GetAssignment().GetServerId()]
-			w.atInstant = func() error { return fail(w, h) }
+			w.atInstant = func(context.Context) error { return fail(w, h) }
 			id := w.checkpoint(manual)
 			st := w.until("checkpoint failed and cleaned up", func(st *catalog.State) bool {
 				c := st.Checkpoints.Get(id)
@@ -205,7 +205,7 @@ func TestRemoveMachineDuringCheckpoint(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	w.waitRunning(0)
-	w.atInstant = func() error {
+	w.atInstant = func(context.Context) error {
 		_, err := w.store.Machines.Update(context.Background(), "m", func(m *argonv1.Machine) error {
 			m.Run.Desired, m.Run.ForceStop = wantRemoved, true
 			return nil
@@ -299,7 +299,7 @@ func TestDaemonCrashDuringCheckpoint(t *testing.T) {
 	h := w.hosts["a"]
 	g := h.guest()
 	stands, ended := make(chan struct{}), make(chan struct{})
-	w.atInstant = func() error {
+	w.atInstant = func(context.Context) error {
 		close(stands)
 		<-ended
 		return errors.New("killed")

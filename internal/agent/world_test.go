@@ -57,7 +57,7 @@ type testCluster struct {
 	rolledBack map[string]uint32
 	// atInstant, if set, is called while a guest is paused for a group snapshot. If lateDisks is
 	// set, the group's snapshots are left pending instead of being marked ready.
-	atInstant func() error
+	atInstant func(context.Context) error
 	lateDisks bool
 	// atWake, if set, is called after a guest has been restored from its saved memory.
 	atWake func(*fake.Guest)
@@ -67,6 +67,8 @@ type testCluster struct {
 	// startLimit is the Options.StartLimit for each agent that the test starts after setting this
 	// field.
 	startLimit int
+	// pauseTimeout is the Options.PauseTimeout for those agents, and clockOffset is added to their clocks.
+	pauseTimeout, clockOffset time.Duration
 }
 
 // newEmptyTestCluster returns a cluster with a catalog but no hosts or controller.
@@ -265,10 +267,12 @@ func (h *host) start() {
 	var wg sync.WaitGroup
 	serving, stopServing := context.WithCancel(context.Background())
 	store := w.confinedStore(serving, &wg, h.id)
+	offset := w.clockOffset
 	h.agent = New(Options{
+		Now: func() time.Time { return time.Now().Add(offset) }, PauseTimeout: w.pauseTimeout,
 		ServerID: h.id, Store: store, View: view, Gate: &fakeGate{view: view, id: h.id},
 		Volumes: &fakeVolumes{host: h, store: store, crashed: h.crashed}, Replicas: (*fakeReplicas)(h), Space: (*fakeSpace)(h), Images: (*fakeImages)(h),
-		Ports: fakePorts{}, Networks: fakeNetworks{h}, Dirs: fakeDirs{}, Seeds: fakeSeeds{}, Hypervisors: hypervisor.NewRegistry(runs), Transport: fakeTransport{h}, Now: time.Now, Tick: h.tick, StartLimit: w.startLimit,
+		Ports: fakePorts{}, Networks: fakeNetworks{h}, Dirs: fakeDirs{}, Seeds: fakeSeeds{}, Hypervisors: hypervisor.NewRegistry(runs), Transport: fakeTransport{h}, Tick: h.tick, StartLimit: w.startLimit,
 		Passed: func(time.Duration) { h.passes.Add(1) }, Log: agenttest.Logger().With("server", h.id),
 	})
 	h.stop, h.done = cancel, make(chan struct{})
@@ -643,7 +647,7 @@ func (f *fakeVolumes) JoinSnapshot(ctx context.Context, group string, _ int, sto
 		return err
 	}
 	if at := f.host.cluster.atInstant; at != nil {
-		if err := at(); err != nil {
+		if err := at(ctx); err != nil {
 			return err
 		}
 	}

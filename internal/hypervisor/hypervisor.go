@@ -14,6 +14,7 @@ import (
 	"os"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/runopts"
 )
 
@@ -43,9 +44,14 @@ type Spec struct {
 	Hotplug      HotplugLimits
 	// Processor is the CPU model under KVM.
 	Processor Processor
-	// Machine is the hypervisor's machine type. Empty selects the newest. A guest restored from
-	// saved memory must have the machine type with which the memory was saved.
-	Machine string
+	// CPUFeatures are added to a Processor that is a microarchitecture level.
+	CPUFeatures []string
+	// Machine is the hypervisor's machine type. A guest restored from saved memory must have the machine type
+	// with which the memory was saved. Empty selects the type of Model.Chipset in MachineVersion, or in the newest
+	// version if that is empty too.
+	Machine, MachineVersion string
+	// UUID is the SMBIOS system UUID, or empty for none.
+	UUID string
 	// Generation is the VM generation ID, a UUID that changes each time the guest is restored from
 	// saved memory, so that the guest can detect that it was cloned. Empty omits the device.
 	Generation string
@@ -295,6 +301,9 @@ const (
 	ByDisk PauseReason = "io-error"
 	// NotStarted means that the guest has not been told to run yet.
 	NotStarted PauseReason = "not started"
+	// ByPanic and ByWatchdog are reasons for the state Crashed. They require Model.Watchdog.
+	ByPanic    PauseReason = "kernel panic"
+	ByWatchdog PauseReason = "watchdog expired"
 )
 
 // Status is the current state of a guest.
@@ -315,6 +324,8 @@ type Probe struct {
 	// KVM.
 	Reason  string
 	Version string // hypervisor version
+	// QEMU describes the x86-64 guests that QEMU can run. It is nil for other drivers and architectures.
+	QEMU *argonv1.QemuSupport
 }
 
 // Hypervisor starts guests and finds running ones. It is safe for concurrent use.

@@ -27,6 +27,14 @@ type Model struct {
 	SecureBoot bool
 	// Plain omits all paravirtual devices, such as the guest agent channel.
 	Plain bool
+	// Watchdog adds a watchdog and a panic device. Either one puts the guest into the state Crashed.
+	Watchdog bool
+	// Balloon adds a device through which the guest returns its free memory to the host.
+	Balloon bool
+	// HyperV adds Hyper-V enlightenments under KVM.
+	HyperV bool
+	// Nested lets a guest that has the HostProcessor run its own hypervisor.
+	Nested bool
 }
 
 // Boot is a boot device.

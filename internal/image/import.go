@@ -143,6 +143,8 @@ type Received struct {
 	// unspecified.
 	Hints Hints
 	MACs  []string
+	// UUID is the system UUID in an OVA, or "".
+	UUID string
 	// Model is the hardware model that best matches the machine described in an OVA, or nil. Notes
 	// describes how Model differs from that machine's original hardware.
 	Model *argonv1.Model
@@ -290,7 +292,7 @@ func (s *Store) ingest(ctx context.Context, g *Received, r Request, progress fun
 		return err
 	}
 	g.disks, g.Hints, g.MACs = held.disks, held.hints, held.macs
-	g.Model, g.Notes = held.model, held.notes
+	g.Model, g.Notes, g.UUID = held.model, held.notes, held.uuid
 	return nil
 }
 

@@ -23,6 +23,8 @@ type ovaContents struct {
 	hints Hints
 	// macs holds the address of each NIC, or "" if it is unspecified.
 	macs []string
+	// uuid is the system UUID, or "" if it is unspecified.
+	uuid string
 	// model is the hardware model that best matches the machine in the OVA. notes describes how
 	// model differs from that machine's original hardware.
 	model *argonv1.Model
@@ -120,8 +122,11 @@ func parseOVF(text []byte, files map[string]section, f io.ReaderAt) (*ovaContent
 		}
 	}
 	for _, c := range hardware.Config {
-		if c.Key == "firmware" {
+		switch c.Key {
+		case "firmware":
 			d.hints.Firmware = map[string]string{"efi": "uefi", "bios": "bios"}[c.Value]
+		case "uuid":
+			d.uuid = hypervisor.ParseUUID(c.Value)
 		}
 	}
 	e.Systems[0].VirtualBox.addTo(&d)

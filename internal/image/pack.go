@@ -28,7 +28,9 @@ type Description struct {
 	Name string
 	Hints
 	// MACs holds the address of each NIC, or "" if it has none.
-	MACs  []string
+	MACs []string
+	// UUID is the system UUID, or "".
+	UUID  string
 	Model *argonv1.Model
 }
 
@@ -250,6 +252,9 @@ func writeOVF(about Description, disks []Source, files []packedFile) string {
 	}
 	if about.Firmware == "uefi" {
 		b.WriteString("      <vmw:Config ovf:required=\"false\" vmw:key=\"firmware\" vmw:value=\"efi\"/>\n")
+	}
+	if about.UUID != "" {
+		fmt.Fprintf(&b, "      <vmw:Config ovf:required=\"false\" vmw:key=\"uuid\" vmw:value=\"%s\"/>\n", escapeXML(about.UUID))
 	}
 	model, _ := protojson.Marshal(about.Model) // the model comes from the catalog, so it is valid
 	fmt.Fprintf(&b, "      <argon:Model xmlns:argon=\"urn:argon:ovf\" ovf:required=\"false\">%s</argon:Model>\n", escapeXML(string(model)))

@@ -152,6 +152,27 @@ func TestRestoreKeepsDenyRules(t *testing.T) {
 	}
 }
 
+func TestRestoresKeepSystemUUIDAndCopiesReplaceIt(t *testing.T) {
+	for _, spec := range []string{"", `, "systemUuid": "8c5f7c1e-3b52-4d0a-9f11-0123456789ab"`} {
+		t.Run(spec, func(t *testing.T) {
+			w := newBackupSite(t)
+			shop := w.root.in("shop")
+			w.addMachine(shop, inDefaultNetwork+spec)
+			original := record.SystemUUID(w.machineNamed("db"))
+			w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
+			w.run(shop, "RestoreBackup", `{"name": "machine/db", "newName": "copy"}`)
+			shop.ok("CopyMachine", `{"name": "db", "copy": "clone", "stopped": true}`)
+			w.drop("db")
+			w.run(shop, "RestoreBackup", `{"name": "machine/db"}`)
+			for name, keeps := range map[string]bool{"db": true, "copy": false, "clone": false} {
+				if got := record.SystemUUID(w.machineNamed(name)); (got == original) != keeps {
+					t.Errorf("machine %s has the UUID %s, and the original had %s", name, got, original)
+				}
+			}
+		})
+	}
+}
+
 func TestRestoreGrantsNoWithdrawnAccess(t *testing.T) {
 	w := newBackupSite(t)
 	admin := w.root.in("shop")

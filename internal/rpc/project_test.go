@@ -172,6 +172,8 @@ func TestHostAccess(t *testing.T) {
 	w.changeServer("B", func(s *argonv1.Server) { s.Acceleration = argonv1.Acceleration_ACCELERATION_KVM })
 	editor.fails("needs emulation", "CreateMachine", newMachine, "d", `, "acceleration": "ACCELERATION_TCG"`)
 	editor.ok("StartMachine", `{"name": "c"}`)
+	editor.fails("needs nested virtualization", "CreateMachine",
+		`{"name": "d", "stopped": true, "diskBytes": 1048576, "spec": {"model": {"cpuType": "host-nested"}}}`)
 
 	const adminOnly = "only a cluster admin"
 	editor.fails(adminOnly, "CreateNetwork", `{"name": "x", "spec": {"bridged": {"bridge": "br0"}}}`)

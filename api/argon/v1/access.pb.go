@@ -47,6 +47,8 @@ const (
 	// NICs that can impersonate other hosts: without anti-spoofing, with allowed subnets, with VLAN
 	// trunks, or with allowed addresses in a bridged network.
 	HostAccess_HOST_ACCESS_SPOOFING HostAccess = 8
+	// Machines that can run their own hypervisor, which exposes much more of KVM to the guest.
+	HostAccess_HOST_ACCESS_NESTED_VIRTUALIZATION HostAccess = 9
 )
 
 // Enum value maps for HostAccess.
@@ -61,17 +63,19 @@ var (
 		6: "HOST_ACCESS_CPU_PINNING",
 		7: "HOST_ACCESS_HUGE_PAGES",
 		8: "HOST_ACCESS_SPOOFING",
+		9: "HOST_ACCESS_NESTED_VIRTUALIZATION",
 	}
 	HostAccess_value = map[string]int32{
-		"HOST_ACCESS_UNSPECIFIED":  0,
-		"HOST_ACCESS_EMULATION":    1,
-		"HOST_ACCESS_CAPABILITIES": 2,
-		"HOST_ACCESS_SHARE_MOUNTS": 3,
-		"HOST_ACCESS_XEN_KERNELS":  4,
-		"HOST_ACCESS_LOW_PORTS":    5,
-		"HOST_ACCESS_CPU_PINNING":  6,
-		"HOST_ACCESS_HUGE_PAGES":   7,
-		"HOST_ACCESS_SPOOFING":     8,
+		"HOST_ACCESS_UNSPECIFIED":           0,
+		"HOST_ACCESS_EMULATION":             1,
+		"HOST_ACCESS_CAPABILITIES":          2,
+		"HOST_ACCESS_SHARE_MOUNTS":          3,
+		"HOST_ACCESS_XEN_KERNELS":           4,
+		"HOST_ACCESS_LOW_PORTS":             5,
+		"HOST_ACCESS_CPU_PINNING":           6,
+		"HOST_ACCESS_HUGE_PAGES":            7,
+		"HOST_ACCESS_SPOOFING":              8,
+		"HOST_ACCESS_NESTED_VIRTUALIZATION": 9,
 	}
 )
 
@@ -922,7 +926,7 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\aexpires\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12 \n" +
 	"\vdescription\x18\a \x01(\tR\vdescription\x12%\n" +
 	"\x0esource_address\x18\b \x01(\tR\rsourceAddress\x12C\n" +
-	"\x0fsession_expires\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x0esessionExpires*\x8b\x02\n" +
+	"\x0fsession_expires\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x0esessionExpires*\xb2\x02\n" +
 	"\n" +
 	"HostAccess\x12\x1b\n" +
 	"\x17HOST_ACCESS_UNSPECIFIED\x10\x00\x12\x19\n" +
@@ -933,7 +937,8 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\x15HOST_ACCESS_LOW_PORTS\x10\x05\x12\x1b\n" +
 	"\x17HOST_ACCESS_CPU_PINNING\x10\x06\x12\x1a\n" +
 	"\x16HOST_ACCESS_HUGE_PAGES\x10\a\x12\x18\n" +
-	"\x14HOST_ACCESS_SPOOFING\x10\b*\x8d\x01\n" +
+	"\x14HOST_ACCESS_SPOOFING\x10\b\x12%\n" +
+	"!HOST_ACCESS_NESTED_VIRTUALIZATION\x10\t*\x8d\x01\n" +
 	"\x0eCredentialType\x12\x1f\n" +
 	"\x1bCREDENTIAL_TYPE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17CREDENTIAL_TYPE_SESSION\x10\x01\x12\x1d\n" +

@@ -78,6 +78,110 @@ func (WorkloadKind) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{0}
 }
 
+// Watchdog selects what happens when a guest's kernel panics, or when the guest stops feeding its watchdog.
+type Watchdog int32
+
+const (
+	Watchdog_WATCHDOG_UNSPECIFIED Watchdog = 0
+	Watchdog_WATCHDOG_RESTART     Watchdog = 1
+	Watchdog_WATCHDOG_STOP        Watchdog = 2
+	// The guest has neither a watchdog device nor a panic device.
+	Watchdog_WATCHDOG_OFF Watchdog = 3
+)
+
+// Enum value maps for Watchdog.
+var (
+	Watchdog_name = map[int32]string{
+		0: "WATCHDOG_UNSPECIFIED",
+		1: "WATCHDOG_RESTART",
+		2: "WATCHDOG_STOP",
+		3: "WATCHDOG_OFF",
+	}
+	Watchdog_value = map[string]int32{
+		"WATCHDOG_UNSPECIFIED": 0,
+		"WATCHDOG_RESTART":     1,
+		"WATCHDOG_STOP":        2,
+		"WATCHDOG_OFF":         3,
+	}
+)
+
+func (x Watchdog) Enum() *Watchdog {
+	p := new(Watchdog)
+	*p = x
+	return p
+}
+
+func (x Watchdog) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Watchdog) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_machine_proto_enumTypes[1].Descriptor()
+}
+
+func (Watchdog) Type() protoreflect.EnumType {
+	return &file_argon_v1_machine_proto_enumTypes[1]
+}
+
+func (x Watchdog) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Watchdog.Descriptor instead.
+func (Watchdog) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{1}
+}
+
+// HyperV selects whether a KVM guest gets Hyper-V enlightenments, which speed up Windows.
+type HyperV int32
+
+const (
+	HyperV_HYPER_V_UNSPECIFIED HyperV = 0
+	HyperV_HYPER_V_OFF         HyperV = 1
+	HyperV_HYPER_V_ON          HyperV = 2
+)
+
+// Enum value maps for HyperV.
+var (
+	HyperV_name = map[int32]string{
+		0: "HYPER_V_UNSPECIFIED",
+		1: "HYPER_V_OFF",
+		2: "HYPER_V_ON",
+	}
+	HyperV_value = map[string]int32{
+		"HYPER_V_UNSPECIFIED": 0,
+		"HYPER_V_OFF":         1,
+		"HYPER_V_ON":          2,
+	}
+)
+
+func (x HyperV) Enum() *HyperV {
+	p := new(HyperV)
+	*p = x
+	return p
+}
+
+func (x HyperV) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HyperV) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_machine_proto_enumTypes[2].Descriptor()
+}
+
+func (HyperV) Type() protoreflect.EnumType {
+	return &file_argon_v1_machine_proto_enumTypes[2]
+}
+
+func (x HyperV) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HyperV.Descriptor instead.
+func (HyperV) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{2}
+}
+
 type Hypervisor int32
 
 const (
@@ -112,11 +216,11 @@ func (x Hypervisor) String() string {
 }
 
 func (Hypervisor) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[1].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[3].Descriptor()
 }
 
 func (Hypervisor) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[1]
+	return &file_argon_v1_machine_proto_enumTypes[3]
 }
 
 func (x Hypervisor) Number() protoreflect.EnumNumber {
@@ -125,7 +229,7 @@ func (x Hypervisor) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Hypervisor.Descriptor instead.
 func (Hypervisor) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{3}
 }
 
 // XenMode is the type of a Xen domain; see xl.cfg(5).
@@ -168,11 +272,11 @@ func (x XenMode) String() string {
 }
 
 func (XenMode) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[2].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[4].Descriptor()
 }
 
 func (XenMode) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[2]
+	return &file_argon_v1_machine_proto_enumTypes[4]
 }
 
 func (x XenMode) Number() protoreflect.EnumNumber {
@@ -181,7 +285,7 @@ func (x XenMode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use XenMode.Descriptor instead.
 func (XenMode) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
 }
 
 type VideoModel int32
@@ -223,11 +327,11 @@ func (x VideoModel) String() string {
 }
 
 func (VideoModel) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[3].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[5].Descriptor()
 }
 
 func (VideoModel) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[3]
+	return &file_argon_v1_machine_proto_enumTypes[5]
 }
 
 func (x VideoModel) Number() protoreflect.EnumNumber {
@@ -236,7 +340,7 @@ func (x VideoModel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VideoModel.Descriptor instead.
 func (VideoModel) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
 }
 
 type Keyboard int32
@@ -272,11 +376,11 @@ func (x Keyboard) String() string {
 }
 
 func (Keyboard) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[4].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[6].Descriptor()
 }
 
 func (Keyboard) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[4]
+	return &file_argon_v1_machine_proto_enumTypes[6]
 }
 
 func (x Keyboard) Number() protoreflect.EnumNumber {
@@ -285,7 +389,7 @@ func (x Keyboard) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Keyboard.Descriptor instead.
 func (Keyboard) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
 }
 
 // Tpm selects whether a guest has a TPM 2.0.
@@ -322,11 +426,11 @@ func (x Tpm) String() string {
 }
 
 func (Tpm) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[5].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[7].Descriptor()
 }
 
 func (Tpm) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[5]
+	return &file_argon_v1_machine_proto_enumTypes[7]
 }
 
 func (x Tpm) Number() protoreflect.EnumNumber {
@@ -335,7 +439,7 @@ func (x Tpm) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Tpm.Descriptor instead.
 func (Tpm) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
 // SecureBoot selects whether the UEFI firmware runs only code signed by Microsoft or by the
@@ -373,11 +477,11 @@ func (x SecureBoot) String() string {
 }
 
 func (SecureBoot) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[6].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[8].Descriptor()
 }
 
 func (SecureBoot) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[6]
+	return &file_argon_v1_machine_proto_enumTypes[8]
 }
 
 func (x SecureBoot) Number() protoreflect.EnumNumber {
@@ -386,7 +490,7 @@ func (x SecureBoot) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SecureBoot.Descriptor instead.
 func (SecureBoot) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
 }
 
 // Iothreads selects whether the hypervisor has an I/O thread for each virtio disk.
@@ -423,11 +527,11 @@ func (x Iothreads) String() string {
 }
 
 func (Iothreads) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[7].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[9].Descriptor()
 }
 
 func (Iothreads) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[7]
+	return &file_argon_v1_machine_proto_enumTypes[9]
 }
 
 func (x Iothreads) Number() protoreflect.EnumNumber {
@@ -436,7 +540,7 @@ func (x Iothreads) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Iothreads.Descriptor instead.
 func (Iothreads) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
 }
 
 type Chipset int32
@@ -474,11 +578,11 @@ func (x Chipset) String() string {
 }
 
 func (Chipset) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[8].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[10].Descriptor()
 }
 
 func (Chipset) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[8]
+	return &file_argon_v1_machine_proto_enumTypes[10]
 }
 
 func (x Chipset) Number() protoreflect.EnumNumber {
@@ -487,7 +591,7 @@ func (x Chipset) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Chipset.Descriptor instead.
 func (Chipset) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
 }
 
 type DiskBus int32
@@ -533,11 +637,11 @@ func (x DiskBus) String() string {
 }
 
 func (DiskBus) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[9].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[11].Descriptor()
 }
 
 func (DiskBus) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[9]
+	return &file_argon_v1_machine_proto_enumTypes[11]
 }
 
 func (x DiskBus) Number() protoreflect.EnumNumber {
@@ -546,7 +650,7 @@ func (x DiskBus) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DiskBus.Descriptor instead.
 func (DiskBus) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
 }
 
 type NicModel int32
@@ -594,11 +698,11 @@ func (x NicModel) String() string {
 }
 
 func (NicModel) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[10].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[12].Descriptor()
 }
 
 func (NicModel) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[10]
+	return &file_argon_v1_machine_proto_enumTypes[12]
 }
 
 func (x NicModel) Number() protoreflect.EnumNumber {
@@ -607,7 +711,7 @@ func (x NicModel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NicModel.Descriptor instead.
 func (NicModel) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
 }
 
 type Pointer int32
@@ -648,11 +752,11 @@ func (x Pointer) String() string {
 }
 
 func (Pointer) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[11].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[13].Descriptor()
 }
 
 func (Pointer) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[11]
+	return &file_argon_v1_machine_proto_enumTypes[13]
 }
 
 func (x Pointer) Number() protoreflect.EnumNumber {
@@ -661,7 +765,7 @@ func (x Pointer) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Pointer.Descriptor instead.
 func (Pointer) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
 }
 
 // Clock is the time base of a guest's real-time clock at startup.
@@ -699,11 +803,11 @@ func (x Clock) String() string {
 }
 
 func (Clock) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[12].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[14].Descriptor()
 }
 
 func (Clock) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[12]
+	return &file_argon_v1_machine_proto_enumTypes[14]
 }
 
 func (x Clock) Number() protoreflect.EnumNumber {
@@ -712,7 +816,7 @@ func (x Clock) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Clock.Descriptor instead.
 func (Clock) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
 }
 
 type BootFrom int32
@@ -755,11 +859,11 @@ func (x BootFrom) String() string {
 }
 
 func (BootFrom) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[13].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[15].Descriptor()
 }
 
 func (BootFrom) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[13]
+	return &file_argon_v1_machine_proto_enumTypes[15]
 }
 
 func (x BootFrom) Number() protoreflect.EnumNumber {
@@ -768,7 +872,7 @@ func (x BootFrom) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BootFrom.Descriptor instead.
 func (BootFrom) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
 }
 
 // Priority decides which machines run when servers are lost. A machine that needs capacity preempts
@@ -810,11 +914,11 @@ func (x Priority) String() string {
 }
 
 func (Priority) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[14].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[16].Descriptor()
 }
 
 func (Priority) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[14]
+	return &file_argon_v1_machine_proto_enumTypes[16]
 }
 
 func (x Priority) Number() protoreflect.EnumNumber {
@@ -823,7 +927,7 @@ func (x Priority) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Priority.Descriptor instead.
 func (Priority) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
 }
 
 type RebalancePolicy int32
@@ -862,11 +966,11 @@ func (x RebalancePolicy) String() string {
 }
 
 func (RebalancePolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[15].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[17].Descriptor()
 }
 
 func (RebalancePolicy) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[15]
+	return &file_argon_v1_machine_proto_enumTypes[17]
 }
 
 func (x RebalancePolicy) Number() protoreflect.EnumNumber {
@@ -875,7 +979,7 @@ func (x RebalancePolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RebalancePolicy.Descriptor instead.
 func (RebalancePolicy) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
 }
 
 type Firmware int32
@@ -911,11 +1015,11 @@ func (x Firmware) String() string {
 }
 
 func (Firmware) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[16].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[18].Descriptor()
 }
 
 func (Firmware) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[16]
+	return &file_argon_v1_machine_proto_enumTypes[18]
 }
 
 func (x Firmware) Number() protoreflect.EnumNumber {
@@ -924,7 +1028,7 @@ func (x Firmware) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Firmware.Descriptor instead.
 func (Firmware) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
 }
 
 // FailoverPolicy decides what happens to a machine whose server is lost.
@@ -969,11 +1073,11 @@ func (x FailoverPolicy) String() string {
 }
 
 func (FailoverPolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[17].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[19].Descriptor()
 }
 
 func (FailoverPolicy) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[17]
+	return &file_argon_v1_machine_proto_enumTypes[19]
 }
 
 func (x FailoverPolicy) Number() protoreflect.EnumNumber {
@@ -982,7 +1086,7 @@ func (x FailoverPolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FailoverPolicy.Descriptor instead.
 func (FailoverPolicy) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
 }
 
 type DesiredState int32
@@ -1026,11 +1130,11 @@ func (x DesiredState) String() string {
 }
 
 func (DesiredState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[18].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[20].Descriptor()
 }
 
 func (DesiredState) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[18]
+	return &file_argon_v1_machine_proto_enumTypes[20]
 }
 
 func (x DesiredState) Number() protoreflect.EnumNumber {
@@ -1039,7 +1143,7 @@ func (x DesiredState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DesiredState.Descriptor instead.
 func (DesiredState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
 }
 
 type MigrationPhase int32
@@ -1077,11 +1181,11 @@ func (x MigrationPhase) String() string {
 }
 
 func (MigrationPhase) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[19].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[21].Descriptor()
 }
 
 func (MigrationPhase) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[19]
+	return &file_argon_v1_machine_proto_enumTypes[21]
 }
 
 func (x MigrationPhase) Number() protoreflect.EnumNumber {
@@ -1090,7 +1194,7 @@ func (x MigrationPhase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MigrationPhase.Descriptor instead.
 func (MigrationPhase) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{21}
 }
 
 type MachineState int32
@@ -1152,11 +1256,11 @@ func (x MachineState) String() string {
 }
 
 func (MachineState) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_machine_proto_enumTypes[20].Descriptor()
+	return file_argon_v1_machine_proto_enumTypes[22].Descriptor()
 }
 
 func (MachineState) Type() protoreflect.EnumType {
-	return &file_argon_v1_machine_proto_enumTypes[20]
+	return &file_argon_v1_machine_proto_enumTypes[22]
 }
 
 func (x MachineState) Number() protoreflect.EnumNumber {
@@ -1165,7 +1269,7 @@ func (x MachineState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MachineState.Descriptor instead.
 func (MachineState) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
 }
 
 // Machine is a virtual machine. The catalog ensures that its spec, run, assignment and status are
@@ -1194,9 +1298,12 @@ type Machine struct {
 	Restricted bool `protobuf:"varint,9,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	// The ID of the machine that this one was restored from. The guest keeps that machine's
 	// cloud-init instance ID.
-	OriginalId    string `protobuf:"bytes,10,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	OriginalId string `protobuf:"bytes,10,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
+	// The version of QEMU's PC machine type, such as "10.0". It is pinned at the first start, to the newest version
+	// that all servers support, so that upgrades of QEMU do not change the guest's hardware.
+	MachineVersion string `protobuf:"bytes,11,opt,name=machine_version,json=machineVersion,proto3" json:"machine_version,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Machine) Reset() {
@@ -1295,6 +1402,13 @@ func (x *Machine) GetRestricted() bool {
 func (x *Machine) GetOriginalId() string {
 	if x != nil {
 		return x.OriginalId
+	}
+	return ""
+}
+
+func (x *Machine) GetMachineVersion() string {
+	if x != nil {
+		return x.MachineVersion
 	}
 	return ""
 }
@@ -1583,7 +1697,10 @@ type MachineSpec struct {
 	// The size of the huge pages that back the machine's memory: 2 MiB or 1 GiB. 0 means normal pages.
 	HugePageBytes uint64 `protobuf:"varint,30,opt,name=huge_page_bytes,json=hugePageBytes,proto3" json:"huge_page_bytes,omitempty"`
 	// The names of device pools. The machine gets one host device for each entry.
-	DevicePools   []string `protobuf:"bytes,31,rep,name=device_pools,json=devicePools,proto3" json:"device_pools,omitempty"`
+	DevicePools []string `protobuf:"bytes,31,rep,name=device_pools,json=devicePools,proto3" json:"device_pools,omitempty"`
+	// The SMBIOS system UUID of an x86-64 machine in QEMU. If it is empty, the UUID is derived from the machine's ID.
+	// Imports and restores keep the UUID, and clones get a new one.
+	SystemUuid    string `protobuf:"bytes,32,opt,name=system_uuid,json=systemUuid,proto3" json:"system_uuid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1833,6 +1950,13 @@ func (x *MachineSpec) GetDevicePools() []string {
 		return x.DevicePools
 	}
 	return nil
+}
+
+func (x *MachineSpec) GetSystemUuid() string {
+	if x != nil {
+		return x.SystemUuid
+	}
+	return ""
 }
 
 // DirectBoot describes a kernel that is stored outside the machine's disks.
@@ -2171,7 +2295,13 @@ type Model struct {
 	Hypervisor Hypervisor `protobuf:"varint,14,opt,name=hypervisor,proto3,enum=argon.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// The type of domain when the machine runs on Xen. Unspecified means HVM. A machine that sets this
 	// field and allows any hypervisor prefers Xen.
-	XenMode       XenMode `protobuf:"varint,15,opt,name=xen_mode,json=xenMode,proto3,enum=argon.v1.XenMode" json:"xen_mode,omitempty"`
+	XenMode XenMode `protobuf:"varint,15,opt,name=xen_mode,json=xenMode,proto3,enum=argon.v1.XenMode" json:"xen_mode,omitempty"`
+	// The vCPU type: "v1" to "v4", a named model such as "EPYC-Rome", "host", or "host-nested", which adds nested
+	// virtualization. A machine with a type requires KVM. Empty selects the cluster's setting.
+	CpuType string `protobuf:"bytes,16,opt,name=cpu_type,json=cpuType,proto3" json:"cpu_type,omitempty"`
+	// Unspecified means RESTART with the virtio disk bus, and otherwise OFF.
+	Watchdog      Watchdog `protobuf:"varint,17,opt,name=watchdog,proto3,enum=argon.v1.Watchdog" json:"watchdog,omitempty"`
+	HyperV        HyperV   `protobuf:"varint,18,opt,name=hyper_v,json=hyperV,proto3,enum=argon.v1.HyperV" json:"hyper_v,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2309,6 +2439,27 @@ func (x *Model) GetXenMode() XenMode {
 		return x.XenMode
 	}
 	return XenMode_XEN_MODE_UNSPECIFIED
+}
+
+func (x *Model) GetCpuType() string {
+	if x != nil {
+		return x.CpuType
+	}
+	return ""
+}
+
+func (x *Model) GetWatchdog() Watchdog {
+	if x != nil {
+		return x.Watchdog
+	}
+	return Watchdog_WATCHDOG_UNSPECIFIED
+}
+
+func (x *Model) GetHyperV() HyperV {
+	if x != nil {
+		return x.HyperV
+	}
+	return HyperV_HYPER_V_UNSPECIFIED
 }
 
 // Container describes the process that an app instance runs. Unset fields take their values from
@@ -4026,7 +4177,7 @@ type Hardware struct {
 	// server that started the guest.
 	CpuLevel CpuLevel `protobuf:"varint,6,opt,name=cpu_level,json=cpuLevel,proto3,enum=argon.v1.CpuLevel" json:"cpu_level,omitempty"`
 	CpuName  string   `protobuf:"bytes,7,opt,name=cpu_name,json=cpuName,proto3" json:"cpu_name,omitempty"`
-	// The vCPU model (Settings.cpu_model).
+	// The named vCPU model, if any.
 	CpuModel string `protobuf:"bytes,8,opt,name=cpu_model,json=cpuModel,proto3" json:"cpu_model,omitempty"`
 	// The drives that were added for inserted media. They remain after the media are ejected.
 	CdDrive     bool `protobuf:"varint,9,opt,name=cd_drive,json=cdDrive,proto3" json:"cd_drive,omitempty"`
@@ -4039,8 +4190,16 @@ type Hardware struct {
 	MaxCpus         uint32 `protobuf:"varint,12,opt,name=max_cpus,json=maxCpus,proto3" json:"max_cpus,omitempty"`
 	MaxMemoryBytes  uint64 `protobuf:"varint,13,opt,name=max_memory_bytes,json=maxMemoryBytes,proto3" json:"max_memory_bytes,omitempty"`
 	BootMemoryBytes uint64 `protobuf:"varint,14,opt,name=boot_memory_bytes,json=bootMemoryBytes,proto3" json:"boot_memory_bytes,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The CPU features that the guest has in addition to those of cpu_level, and the vendor of the CPUs on which it
+	// was started. A migration target must have the same.
+	CpuFeatures []string `protobuf:"bytes,15,rep,name=cpu_features,json=cpuFeatures,proto3" json:"cpu_features,omitempty"`
+	CpuVendor   string   `protobuf:"bytes,16,opt,name=cpu_vendor,json=cpuVendor,proto3" json:"cpu_vendor,omitempty"`
+	// The revision of the default devices with which the guest was started. Revision 1 added the watchdog, the panic
+	// device, the balloon and the Hyper-V enlightenments.
+	Revision      uint32       `protobuf:"varint,17,opt,name=revision,proto3" json:"revision,omitempty"`
+	Acceleration  Acceleration `protobuf:"varint,18,opt,name=acceleration,proto3,enum=argon.v1.Acceleration" json:"acceleration,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Hardware) Reset() {
@@ -4169,6 +4328,34 @@ func (x *Hardware) GetBootMemoryBytes() uint64 {
 		return x.BootMemoryBytes
 	}
 	return 0
+}
+
+func (x *Hardware) GetCpuFeatures() []string {
+	if x != nil {
+		return x.CpuFeatures
+	}
+	return nil
+}
+
+func (x *Hardware) GetCpuVendor() string {
+	if x != nil {
+		return x.CpuVendor
+	}
+	return ""
+}
+
+func (x *Hardware) GetRevision() uint32 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Hardware) GetAcceleration() Acceleration {
+	if x != nil {
+		return x.Acceleration
+	}
+	return Acceleration_ACCELERATION_UNSPECIFIED
 }
 
 // Device is a disk or NIC of a guest.
@@ -4517,7 +4704,8 @@ type MigrationReport struct {
 	// The downtime that the hypervisor reports: how long the guest was paused until all its state was
 	// on the target server.
 	Downtime *durationpb.Duration `protobuf:"bytes,8,opt,name=downtime,proto3" json:"downtime,omitempty"`
-	// When the guest paused, by the source's clock, and when it resumed, by the target's clock.
+	// When the guest paused and when it resumed, both by the source's clock. To compute the second, the target adds
+	// to "ended" the time that it took to resume the guest once it had learned of the handover.
 	Paused  *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=paused,proto3" json:"paused,omitempty"`
 	Resumed *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=resumed,proto3" json:"resumed,omitempty"`
 	// The migration was canceled on request.
@@ -5085,7 +5273,7 @@ var File_argon_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xac\x03\n" +
+	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x03\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12&\n" +
@@ -5104,7 +5292,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"restricted\x12\x1f\n" +
 	"\voriginal_id\x18\n" +
 	" \x01(\tR\n" +
-	"originalId\"\x87\x03\n" +
+	"originalId\x12'\n" +
+	"\x0fmachine_version\x18\v \x01(\tR\x0emachineVersion\"\x87\x03\n" +
 	"\n" +
 	"InstanceOf\x12\x15\n" +
 	"\x06app_id\x18\x01 \x01(\tR\x05appId\x12\x10\n" +
@@ -5126,7 +5315,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"TaskResult\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xb6\v\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd7\v\n" +
 	"\vMachineSpec\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
@@ -5165,7 +5354,9 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\btemplate\x18\x1c \x01(\bR\btemplate\x12\x16\n" +
 	"\x06cpuset\x18\x1d \x01(\tR\x06cpuset\x12&\n" +
 	"\x0fhuge_page_bytes\x18\x1e \x01(\x04R\rhugePageBytes\x12!\n" +
-	"\fdevice_pools\x18\x1f \x03(\tR\vdevicePools\x1a?\n" +
+	"\fdevice_pools\x18\x1f \x03(\tR\vdevicePools\x12\x1f\n" +
+	"\vsystem_uuid\x18  \x01(\tR\n" +
+	"systemUuid\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"_\n" +
@@ -5191,7 +5382,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"ShareGrant\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x1b\n" +
-	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\xa7\x05\n" +
+	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\x9d\x06\n" +
 	"\x05Model\x12\x18\n" +
 	"\aprofile\x18\x01 \x01(\tR\aprofile\x12+\n" +
 	"\achipset\x18\x02 \x01(\x0e2\x11.argon.v1.ChipsetR\achipset\x12,\n" +
@@ -5211,7 +5402,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"hypervisor\x18\x0e \x01(\x0e2\x14.argon.v1.HypervisorR\n" +
 	"hypervisor\x12,\n" +
-	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\"\xfd\n" +
+	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\x12\x19\n" +
+	"\bcpu_type\x18\x10 \x01(\tR\acpuType\x12.\n" +
+	"\bwatchdog\x18\x11 \x01(\x0e2\x12.argon.v1.WatchdogR\bwatchdog\x12)\n" +
+	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV\"\xfd\n" +
 	"\n" +
 	"\tContainer\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x18\n" +
@@ -5384,7 +5578,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bunfenced\x18\n" +
 	" \x01(\bR\bunfenced\x12(\n" +
 	"\x10former_server_id\x18\v \x01(\tR\x0eformerServerId\x12.\n" +
-	"\adevices\x18\f \x03(\v2\x14.argon.v1.HostDeviceR\adevices\"\xf4\x03\n" +
+	"\adevices\x18\f \x03(\v2\x14.argon.v1.HostDeviceR\adevices\"\x8e\x05\n" +
 	"\bHardware\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x12\n" +
@@ -5400,7 +5594,12 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tboot_once\x18\v \x01(\x0e2\x12.argon.v1.BootFromR\bbootOnce\x12\x19\n" +
 	"\bmax_cpus\x18\f \x01(\rR\amaxCpus\x12(\n" +
 	"\x10max_memory_bytes\x18\r \x01(\x04R\x0emaxMemoryBytes\x12*\n" +
-	"\x11boot_memory_bytes\x18\x0e \x01(\x04R\x0fbootMemoryBytes\",\n" +
+	"\x11boot_memory_bytes\x18\x0e \x01(\x04R\x0fbootMemoryBytes\x12!\n" +
+	"\fcpu_features\x18\x0f \x03(\tR\vcpuFeatures\x12\x1d\n" +
+	"\n" +
+	"cpu_vendor\x18\x10 \x01(\tR\tcpuVendor\x12\x1a\n" +
+	"\brevision\x18\x11 \x01(\rR\brevision\x12:\n" +
+	"\facceleration\x18\x12 \x01(\x0e2\x16.argon.v1.AccelerationR\facceleration\",\n" +
 	"\x06Device\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\rR\x04slot\"\xb1\x01\n" +
@@ -5485,7 +5684,17 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\fWorkloadKind\x12\x1d\n" +
 	"\x19WORKLOAD_KIND_UNSPECIFIED\x10\x00\x12!\n" +
 	"\x1dWORKLOAD_KIND_VIRTUAL_MACHINE\x10\x01\x12\x1b\n" +
-	"\x17WORKLOAD_KIND_CONTAINER\x10\x02*Q\n" +
+	"\x17WORKLOAD_KIND_CONTAINER\x10\x02*_\n" +
+	"\bWatchdog\x12\x18\n" +
+	"\x14WATCHDOG_UNSPECIFIED\x10\x00\x12\x14\n" +
+	"\x10WATCHDOG_RESTART\x10\x01\x12\x11\n" +
+	"\rWATCHDOG_STOP\x10\x02\x12\x10\n" +
+	"\fWATCHDOG_OFF\x10\x03*B\n" +
+	"\x06HyperV\x12\x17\n" +
+	"\x13HYPER_V_UNSPECIFIED\x10\x00\x12\x0f\n" +
+	"\vHYPER_V_OFF\x10\x01\x12\x0e\n" +
+	"\n" +
+	"HYPER_V_ON\x10\x02*Q\n" +
 	"\n" +
 	"Hypervisor\x12\x1a\n" +
 	"\x16HYPERVISOR_UNSPECIFIED\x10\x00\x12\x13\n" +
@@ -5607,173 +5816,178 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 	return file_argon_v1_machine_proto_rawDescData
 }
 
-var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 21)
+var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 23)
 var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_argon_v1_machine_proto_goTypes = []any{
 	(WorkloadKind)(0),             // 0: argon.v1.WorkloadKind
-	(Hypervisor)(0),               // 1: argon.v1.Hypervisor
-	(XenMode)(0),                  // 2: argon.v1.XenMode
-	(VideoModel)(0),               // 3: argon.v1.VideoModel
-	(Keyboard)(0),                 // 4: argon.v1.Keyboard
-	(Tpm)(0),                      // 5: argon.v1.Tpm
-	(SecureBoot)(0),               // 6: argon.v1.SecureBoot
-	(Iothreads)(0),                // 7: argon.v1.Iothreads
-	(Chipset)(0),                  // 8: argon.v1.Chipset
-	(DiskBus)(0),                  // 9: argon.v1.DiskBus
-	(NicModel)(0),                 // 10: argon.v1.NicModel
-	(Pointer)(0),                  // 11: argon.v1.Pointer
-	(Clock)(0),                    // 12: argon.v1.Clock
-	(BootFrom)(0),                 // 13: argon.v1.BootFrom
-	(Priority)(0),                 // 14: argon.v1.Priority
-	(RebalancePolicy)(0),          // 15: argon.v1.RebalancePolicy
-	(Firmware)(0),                 // 16: argon.v1.Firmware
-	(FailoverPolicy)(0),           // 17: argon.v1.FailoverPolicy
-	(DesiredState)(0),             // 18: argon.v1.DesiredState
-	(MigrationPhase)(0),           // 19: argon.v1.MigrationPhase
-	(MachineState)(0),             // 20: argon.v1.MachineState
-	(*Machine)(nil),               // 21: argon.v1.Machine
-	(*InstanceOf)(nil),            // 22: argon.v1.InstanceOf
-	(*TaskResult)(nil),            // 23: argon.v1.TaskResult
-	(*MachineSpec)(nil),           // 24: argon.v1.MachineSpec
-	(*DirectBoot)(nil),            // 25: argon.v1.DirectBoot
-	(*ShareMount)(nil),            // 26: argon.v1.ShareMount
-	(*ServerMount)(nil),           // 27: argon.v1.ServerMount
-	(*ShareExport)(nil),           // 28: argon.v1.ShareExport
-	(*ShareGrant)(nil),            // 29: argon.v1.ShareGrant
-	(*Model)(nil),                 // 30: argon.v1.Model
-	(*Container)(nil),             // 31: argon.v1.Container
-	(*TmpfsMount)(nil),            // 32: argon.v1.TmpfsMount
-	(*Ulimit)(nil),                // 33: argon.v1.Ulimit
-	(*ContainerDevice)(nil),       // 34: argon.v1.ContainerDevice
-	(*HostEntry)(nil),             // 35: argon.v1.HostEntry
-	(*SecretRef)(nil),             // 36: argon.v1.SecretRef
-	(*Mount)(nil),                 // 37: argon.v1.Mount
-	(*HealthCheck)(nil),           // 38: argon.v1.HealthCheck
-	(*Limits)(nil),                // 39: argon.v1.Limits
-	(*PublishedPort)(nil),         // 40: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),      // 41: argon.v1.NetworkInterface
-	(*CloudInit)(nil),             // 42: argon.v1.CloudInit
-	(*MachineRun)(nil),            // 43: argon.v1.MachineRun
-	(*Resume)(nil),                // 44: argon.v1.Resume
-	(*Assignment)(nil),            // 45: argon.v1.Assignment
-	(*Hardware)(nil),              // 46: argon.v1.Hardware
-	(*Device)(nil),                // 47: argon.v1.Device
-	(*Move)(nil),                  // 48: argon.v1.Move
-	(*Migration)(nil),             // 49: argon.v1.Migration
-	(*MigrationProgress)(nil),     // 50: argon.v1.MigrationProgress
-	(*MigrationReport)(nil),       // 51: argon.v1.MigrationReport
-	(*MachineStatus)(nil),         // 52: argon.v1.MachineStatus
-	(*PreparedImage)(nil),         // 53: argon.v1.PreparedImage
-	(*ReportedState)(nil),         // 54: argon.v1.ReportedState
-	(*DiskSize)(nil),              // 55: argon.v1.DiskSize
-	(*GuestInfo)(nil),             // 56: argon.v1.GuestInfo
-	nil,                           // 57: argon.v1.MachineSpec.ServerLabelsEntry
-	nil,                           // 58: argon.v1.Container.SysctlsEntry
-	(*Meta)(nil),                  // 59: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 60: google.protobuf.Timestamp
-	(Acceleration)(0),             // 61: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 62: google.protobuf.Duration
-	(Architecture)(0),             // 63: argon.v1.Architecture
-	(*HostDevice)(nil),            // 64: argon.v1.HostDevice
-	(CpuLevel)(0),                 // 65: argon.v1.CpuLevel
+	(Watchdog)(0),                 // 1: argon.v1.Watchdog
+	(HyperV)(0),                   // 2: argon.v1.HyperV
+	(Hypervisor)(0),               // 3: argon.v1.Hypervisor
+	(XenMode)(0),                  // 4: argon.v1.XenMode
+	(VideoModel)(0),               // 5: argon.v1.VideoModel
+	(Keyboard)(0),                 // 6: argon.v1.Keyboard
+	(Tpm)(0),                      // 7: argon.v1.Tpm
+	(SecureBoot)(0),               // 8: argon.v1.SecureBoot
+	(Iothreads)(0),                // 9: argon.v1.Iothreads
+	(Chipset)(0),                  // 10: argon.v1.Chipset
+	(DiskBus)(0),                  // 11: argon.v1.DiskBus
+	(NicModel)(0),                 // 12: argon.v1.NicModel
+	(Pointer)(0),                  // 13: argon.v1.Pointer
+	(Clock)(0),                    // 14: argon.v1.Clock
+	(BootFrom)(0),                 // 15: argon.v1.BootFrom
+	(Priority)(0),                 // 16: argon.v1.Priority
+	(RebalancePolicy)(0),          // 17: argon.v1.RebalancePolicy
+	(Firmware)(0),                 // 18: argon.v1.Firmware
+	(FailoverPolicy)(0),           // 19: argon.v1.FailoverPolicy
+	(DesiredState)(0),             // 20: argon.v1.DesiredState
+	(MigrationPhase)(0),           // 21: argon.v1.MigrationPhase
+	(MachineState)(0),             // 22: argon.v1.MachineState
+	(*Machine)(nil),               // 23: argon.v1.Machine
+	(*InstanceOf)(nil),            // 24: argon.v1.InstanceOf
+	(*TaskResult)(nil),            // 25: argon.v1.TaskResult
+	(*MachineSpec)(nil),           // 26: argon.v1.MachineSpec
+	(*DirectBoot)(nil),            // 27: argon.v1.DirectBoot
+	(*ShareMount)(nil),            // 28: argon.v1.ShareMount
+	(*ServerMount)(nil),           // 29: argon.v1.ServerMount
+	(*ShareExport)(nil),           // 30: argon.v1.ShareExport
+	(*ShareGrant)(nil),            // 31: argon.v1.ShareGrant
+	(*Model)(nil),                 // 32: argon.v1.Model
+	(*Container)(nil),             // 33: argon.v1.Container
+	(*TmpfsMount)(nil),            // 34: argon.v1.TmpfsMount
+	(*Ulimit)(nil),                // 35: argon.v1.Ulimit
+	(*ContainerDevice)(nil),       // 36: argon.v1.ContainerDevice
+	(*HostEntry)(nil),             // 37: argon.v1.HostEntry
+	(*SecretRef)(nil),             // 38: argon.v1.SecretRef
+	(*Mount)(nil),                 // 39: argon.v1.Mount
+	(*HealthCheck)(nil),           // 40: argon.v1.HealthCheck
+	(*Limits)(nil),                // 41: argon.v1.Limits
+	(*PublishedPort)(nil),         // 42: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),      // 43: argon.v1.NetworkInterface
+	(*CloudInit)(nil),             // 44: argon.v1.CloudInit
+	(*MachineRun)(nil),            // 45: argon.v1.MachineRun
+	(*Resume)(nil),                // 46: argon.v1.Resume
+	(*Assignment)(nil),            // 47: argon.v1.Assignment
+	(*Hardware)(nil),              // 48: argon.v1.Hardware
+	(*Device)(nil),                // 49: argon.v1.Device
+	(*Move)(nil),                  // 50: argon.v1.Move
+	(*Migration)(nil),             // 51: argon.v1.Migration
+	(*MigrationProgress)(nil),     // 52: argon.v1.MigrationProgress
+	(*MigrationReport)(nil),       // 53: argon.v1.MigrationReport
+	(*MachineStatus)(nil),         // 54: argon.v1.MachineStatus
+	(*PreparedImage)(nil),         // 55: argon.v1.PreparedImage
+	(*ReportedState)(nil),         // 56: argon.v1.ReportedState
+	(*DiskSize)(nil),              // 57: argon.v1.DiskSize
+	(*GuestInfo)(nil),             // 58: argon.v1.GuestInfo
+	nil,                           // 59: argon.v1.MachineSpec.ServerLabelsEntry
+	nil,                           // 60: argon.v1.Container.SysctlsEntry
+	(*Meta)(nil),                  // 61: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 62: google.protobuf.Timestamp
+	(Acceleration)(0),             // 63: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 64: google.protobuf.Duration
+	(Architecture)(0),             // 65: argon.v1.Architecture
+	(*HostDevice)(nil),            // 66: argon.v1.HostDevice
+	(CpuLevel)(0),                 // 67: argon.v1.CpuLevel
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
-	59, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
-	24, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
-	43, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
-	45, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
-	52, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
-	22, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
+	61, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
+	26, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
+	45, // 2: argon.v1.Machine.run:type_name -> argon.v1.MachineRun
+	47, // 3: argon.v1.Machine.assignment:type_name -> argon.v1.Assignment
+	54, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
+	24, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
 	0,  // 6: argon.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
-	23, // 7: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
-	60, // 8: argon.v1.InstanceOf.withdrawn:type_name -> google.protobuf.Timestamp
-	60, // 9: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
-	41, // 10: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
-	40, // 11: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	61, // 12: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
-	16, // 13: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
-	39, // 14: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	42, // 15: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
-	17, // 16: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
-	62, // 17: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
-	62, // 18: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
-	31, // 19: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
-	15, // 20: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
-	14, // 21: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
-	30, // 22: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
-	26, // 23: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
-	25, // 24: argon.v1.MachineSpec.direct_boot:type_name -> argon.v1.DirectBoot
-	62, // 25: argon.v1.MachineSpec.start_delay:type_name -> google.protobuf.Duration
-	57, // 26: argon.v1.MachineSpec.server_labels:type_name -> argon.v1.MachineSpec.ServerLabelsEntry
-	29, // 27: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
-	8,  // 28: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
-	9,  // 29: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
-	10, // 30: argon.v1.Model.nic:type_name -> argon.v1.NicModel
-	11, // 31: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
-	12, // 32: argon.v1.Model.clock:type_name -> argon.v1.Clock
-	13, // 33: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
-	3,  // 34: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
-	4,  // 35: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
-	5,  // 36: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
-	6,  // 37: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
-	7,  // 38: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
-	63, // 39: argon.v1.Model.architecture:type_name -> argon.v1.Architecture
-	1,  // 40: argon.v1.Model.hypervisor:type_name -> argon.v1.Hypervisor
-	2,  // 41: argon.v1.Model.xen_mode:type_name -> argon.v1.XenMode
-	37, // 42: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	38, // 43: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
-	36, // 44: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
-	28, // 45: argon.v1.Container.export:type_name -> argon.v1.ShareExport
-	27, // 46: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
-	32, // 47: argon.v1.Container.tmpfs:type_name -> argon.v1.TmpfsMount
-	33, // 48: argon.v1.Container.ulimits:type_name -> argon.v1.Ulimit
-	58, // 49: argon.v1.Container.sysctls:type_name -> argon.v1.Container.SysctlsEntry
-	34, // 50: argon.v1.Container.devices:type_name -> argon.v1.ContainerDevice
-	35, // 51: argon.v1.Container.extra_hosts:type_name -> argon.v1.HostEntry
-	62, // 52: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	62, // 53: argon.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
-	62, // 54: argon.v1.HealthCheck.start_period:type_name -> google.protobuf.Duration
-	62, // 55: argon.v1.HealthCheck.start_interval:type_name -> google.protobuf.Duration
-	18, // 56: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
-	44, // 57: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	13, // 58: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
-	48, // 59: argon.v1.Assignment.move:type_name -> argon.v1.Move
-	49, // 60: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
-	51, // 61: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	46, // 62: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
-	60, // 63: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
-	64, // 64: argon.v1.Assignment.devices:type_name -> argon.v1.HostDevice
-	47, // 65: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	47, // 66: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	65, // 67: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
-	13, // 68: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	60, // 69: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
-	19, // 70: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	60, // 71: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	60, // 72: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	50, // 73: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	62, // 74: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	60, // 75: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	60, // 76: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	50, // 77: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	62, // 78: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	60, // 79: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	60, // 80: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	60, // 81: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	20, // 82: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	60, // 83: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	61, // 84: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	56, // 85: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	55, // 86: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	54, // 87: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
-	53, // 88: argon.v1.MachineStatus.prepared_image:type_name -> argon.v1.PreparedImage
-	20, // 89: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
-	60, // 90: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
-	91, // [91:91] is the sub-list for method output_type
-	91, // [91:91] is the sub-list for method input_type
-	91, // [91:91] is the sub-list for extension type_name
-	91, // [91:91] is the sub-list for extension extendee
-	0,  // [0:91] is the sub-list for field type_name
+	25, // 7: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
+	62, // 8: argon.v1.InstanceOf.withdrawn:type_name -> google.protobuf.Timestamp
+	62, // 9: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
+	43, // 10: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
+	42, // 11: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
+	63, // 12: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	18, // 13: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
+	41, // 14: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
+	44, // 15: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
+	19, // 16: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
+	64, // 17: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
+	64, // 18: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	33, // 19: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
+	17, // 20: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
+	16, // 21: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
+	32, // 22: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
+	28, // 23: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
+	27, // 24: argon.v1.MachineSpec.direct_boot:type_name -> argon.v1.DirectBoot
+	64, // 25: argon.v1.MachineSpec.start_delay:type_name -> google.protobuf.Duration
+	59, // 26: argon.v1.MachineSpec.server_labels:type_name -> argon.v1.MachineSpec.ServerLabelsEntry
+	31, // 27: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
+	10, // 28: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
+	11, // 29: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
+	12, // 30: argon.v1.Model.nic:type_name -> argon.v1.NicModel
+	13, // 31: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
+	14, // 32: argon.v1.Model.clock:type_name -> argon.v1.Clock
+	15, // 33: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
+	5,  // 34: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
+	6,  // 35: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
+	7,  // 36: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
+	8,  // 37: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
+	9,  // 38: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
+	65, // 39: argon.v1.Model.architecture:type_name -> argon.v1.Architecture
+	3,  // 40: argon.v1.Model.hypervisor:type_name -> argon.v1.Hypervisor
+	4,  // 41: argon.v1.Model.xen_mode:type_name -> argon.v1.XenMode
+	1,  // 42: argon.v1.Model.watchdog:type_name -> argon.v1.Watchdog
+	2,  // 43: argon.v1.Model.hyper_v:type_name -> argon.v1.HyperV
+	39, // 44: argon.v1.Container.mounts:type_name -> argon.v1.Mount
+	40, // 45: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
+	38, // 46: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
+	30, // 47: argon.v1.Container.export:type_name -> argon.v1.ShareExport
+	29, // 48: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
+	34, // 49: argon.v1.Container.tmpfs:type_name -> argon.v1.TmpfsMount
+	35, // 50: argon.v1.Container.ulimits:type_name -> argon.v1.Ulimit
+	60, // 51: argon.v1.Container.sysctls:type_name -> argon.v1.Container.SysctlsEntry
+	36, // 52: argon.v1.Container.devices:type_name -> argon.v1.ContainerDevice
+	37, // 53: argon.v1.Container.extra_hosts:type_name -> argon.v1.HostEntry
+	64, // 54: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	64, // 55: argon.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	64, // 56: argon.v1.HealthCheck.start_period:type_name -> google.protobuf.Duration
+	64, // 57: argon.v1.HealthCheck.start_interval:type_name -> google.protobuf.Duration
+	20, // 58: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
+	46, // 59: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	15, // 60: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	50, // 61: argon.v1.Assignment.move:type_name -> argon.v1.Move
+	51, // 62: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
+	53, // 63: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	48, // 64: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
+	62, // 65: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	66, // 66: argon.v1.Assignment.devices:type_name -> argon.v1.HostDevice
+	49, // 67: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	49, // 68: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	67, // 69: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
+	15, // 70: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	63, // 71: argon.v1.Hardware.acceleration:type_name -> argon.v1.Acceleration
+	62, // 72: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	21, // 73: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	62, // 74: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	62, // 75: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	52, // 76: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	64, // 77: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	62, // 78: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	62, // 79: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	52, // 80: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	64, // 81: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	62, // 82: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	62, // 83: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	62, // 84: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	22, // 85: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	62, // 86: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	63, // 87: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	58, // 88: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	57, // 89: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	56, // 90: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
+	55, // 91: argon.v1.MachineStatus.prepared_image:type_name -> argon.v1.PreparedImage
+	22, // 92: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
+	62, // 93: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
+	94, // [94:94] is the sub-list for method output_type
+	94, // [94:94] is the sub-list for method input_type
+	94, // [94:94] is the sub-list for extension type_name
+	94, // [94:94] is the sub-list for extension extendee
+	0,  // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -5790,7 +6004,7 @@ func file_argon_v1_machine_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_proto_rawDesc), len(file_argon_v1_machine_proto_rawDesc)),
-			NumEnums:      21,
+			NumEnums:      23,
 			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,

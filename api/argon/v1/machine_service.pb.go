@@ -1640,9 +1640,11 @@ type SetMachineRequest struct {
 	// Empty volumes to create and attach. They are attached after the volumes in the attach field. If
 	// the request fails, none is created. Like other attached volumes, they are kept when the machine
 	// is removed.
-	CreateDisks   []*NewDisk `protobuf:"bytes,31,rep,name=create_disks,json=createDisks,proto3" json:"create_disks,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CreateDisks []*NewDisk `protobuf:"bytes,31,rep,name=create_disks,json=createDisks,proto3" json:"create_disks,omitempty"`
+	// Clear Machine.machine_version, so that the next start pins the newest version that all servers support.
+	UpgradeMachineType bool `protobuf:"varint,32,opt,name=upgrade_machine_type,json=upgradeMachineType,proto3" json:"upgrade_machine_type,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SetMachineRequest) Reset() {
@@ -1827,6 +1829,13 @@ func (x *SetMachineRequest) GetCreateDisks() []*NewDisk {
 		return x.CreateDisks
 	}
 	return nil
+}
+
+func (x *SetMachineRequest) GetUpgradeMachineType() bool {
+	if x != nil {
+		return x.UpgradeMachineType
+	}
+	return false
 }
 
 type SetMachineResponse struct {
@@ -4161,7 +4170,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x13CopyMachineResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\x12$\n" +
-	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xa9\a\n" +
+	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xdb\a\n" +
 	"\x11SetMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12;\n" +
@@ -4186,7 +4195,8 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\feject_floppy\x18\x13 \x01(\bR\vejectFloppy\x12\x1a\n" +
 	"\breplicas\x18\x1e \x01(\rR\breplicas\x124\n" +
 	"\x13deletion_protection\x18\x14 \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x124\n" +
-	"\fcreate_disks\x18\x1f \x03(\v2\x11.argon.v1.NewDiskR\vcreateDisks\x1a9\n" +
+	"\fcreate_disks\x18\x1f \x03(\v2\x11.argon.v1.NewDiskR\vcreateDisks\x120\n" +
+	"\x14upgrade_machine_type\x18  \x01(\bR\x12upgradeMachineType\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +

@@ -662,8 +662,10 @@ type Server struct {
 	LinkMtu uint32 `protobuf:"varint,75,opt,name=link_mtu,json=linkMtu,proto3" json:"link_mtu,omitempty"`
 	// The traffic of workloads that the host's own firewall drops.
 	FirewallConflicts []*HostFirewallConflict `protobuf:"bytes,76,rep,name=firewall_conflicts,json=firewallConflicts,proto3" json:"firewall_conflicts,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// What the server's QEMU offers to x86-64 guests. Unset if that is unknown.
+	Qemu          *QemuSupport `protobuf:"bytes,77,opt,name=qemu,proto3" json:"qemu,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Server) Reset() {
@@ -1025,6 +1027,77 @@ func (x *Server) GetFirewallConflicts() []*HostFirewallConflict {
 	return nil
 }
 
+func (x *Server) GetQemu() *QemuSupport {
+	if x != nil {
+		return x.Qemu
+	}
+	return nil
+}
+
+// QemuSupport describes the guests that a server's QEMU can run.
+type QemuSupport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The versions of the PC machine types, such as "10.0", newest first.
+	MachineVersions []string `protobuf:"bytes,1,rep,name=machine_versions,json=machineVersions,proto3" json:"machine_versions,omitempty"`
+	// The optional CPU features that KVM can give to a guest, by QEMU's names. Empty without KVM.
+	CpuFeatures []string `protobuf:"bytes,2,rep,name=cpu_features,json=cpuFeatures,proto3" json:"cpu_features,omitempty"`
+	// The CPUID vendor, such as "GenuineIntel". Empty without KVM.
+	CpuVendor     string `protobuf:"bytes,3,opt,name=cpu_vendor,json=cpuVendor,proto3" json:"cpu_vendor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QemuSupport) Reset() {
+	*x = QemuSupport{}
+	mi := &file_argon_v1_server_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QemuSupport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QemuSupport) ProtoMessage() {}
+
+func (x *QemuSupport) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QemuSupport.ProtoReflect.Descriptor instead.
+func (*QemuSupport) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *QemuSupport) GetMachineVersions() []string {
+	if x != nil {
+		return x.MachineVersions
+	}
+	return nil
+}
+
+func (x *QemuSupport) GetCpuFeatures() []string {
+	if x != nil {
+		return x.CpuFeatures
+	}
+	return nil
+}
+
+func (x *QemuSupport) GetCpuVendor() string {
+	if x != nil {
+		return x.CpuVendor
+	}
+	return ""
+}
+
 // HostInventory lists the resources of a host that can be dedicated to a machine.
 type HostInventory struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1039,7 +1112,7 @@ type HostInventory struct {
 
 func (x *HostInventory) Reset() {
 	*x = HostInventory{}
-	mi := &file_argon_v1_server_proto_msgTypes[1]
+	mi := &file_argon_v1_server_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1051,7 +1124,7 @@ func (x *HostInventory) String() string {
 func (*HostInventory) ProtoMessage() {}
 
 func (x *HostInventory) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[1]
+	mi := &file_argon_v1_server_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1064,7 +1137,7 @@ func (x *HostInventory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostInventory.ProtoReflect.Descriptor instead.
 func (*HostInventory) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *HostInventory) GetCpuset() string {
@@ -1099,7 +1172,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_argon_v1_server_proto_msgTypes[2]
+	mi := &file_argon_v1_server_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1111,7 +1184,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[2]
+	mi := &file_argon_v1_server_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1124,7 +1197,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *HugePages) GetPageBytes() uint64 {
@@ -1166,7 +1239,7 @@ type HostDevice struct {
 
 func (x *HostDevice) Reset() {
 	*x = HostDevice{}
-	mi := &file_argon_v1_server_proto_msgTypes[3]
+	mi := &file_argon_v1_server_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1178,7 +1251,7 @@ func (x *HostDevice) String() string {
 func (*HostDevice) ProtoMessage() {}
 
 func (x *HostDevice) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[3]
+	mi := &file_argon_v1_server_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,7 +1264,7 @@ func (x *HostDevice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostDevice.ProtoReflect.Descriptor instead.
 func (*HostDevice) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HostDevice) GetBus() DeviceBus {
@@ -1264,7 +1337,7 @@ type HostNic struct {
 
 func (x *HostNic) Reset() {
 	*x = HostNic{}
-	mi := &file_argon_v1_server_proto_msgTypes[4]
+	mi := &file_argon_v1_server_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1276,7 +1349,7 @@ func (x *HostNic) String() string {
 func (*HostNic) ProtoMessage() {}
 
 func (x *HostNic) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[4]
+	mi := &file_argon_v1_server_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1289,7 +1362,7 @@ func (x *HostNic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostNic.ProtoReflect.Descriptor instead.
 func (*HostNic) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *HostNic) GetName() string {
@@ -1327,7 +1400,7 @@ type Encryption struct {
 
 func (x *Encryption) Reset() {
 	*x = Encryption{}
-	mi := &file_argon_v1_server_proto_msgTypes[5]
+	mi := &file_argon_v1_server_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1339,7 +1412,7 @@ func (x *Encryption) String() string {
 func (*Encryption) ProtoMessage() {}
 
 func (x *Encryption) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[5]
+	mi := &file_argon_v1_server_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1352,7 +1425,7 @@ func (x *Encryption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Encryption.ProtoReflect.Descriptor instead.
 func (*Encryption) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Encryption) GetPublicKey() string {
@@ -1398,7 +1471,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_argon_v1_server_proto_msgTypes[6]
+	mi := &file_argon_v1_server_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1483,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[6]
+	mi := &file_argon_v1_server_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1496,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Disk) GetPath() string {
@@ -1499,7 +1572,7 @@ type DiskUsage struct {
 
 func (x *DiskUsage) Reset() {
 	*x = DiskUsage{}
-	mi := &file_argon_v1_server_proto_msgTypes[7]
+	mi := &file_argon_v1_server_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1584,7 @@ func (x *DiskUsage) String() string {
 func (*DiskUsage) ProtoMessage() {}
 
 func (x *DiskUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[7]
+	mi := &file_argon_v1_server_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1597,7 @@ func (x *DiskUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskUsage.ProtoReflect.Descriptor instead.
 func (*DiskUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DiskUsage) GetName() string {
@@ -1576,7 +1649,7 @@ type ClosedPort struct {
 
 func (x *ClosedPort) Reset() {
 	*x = ClosedPort{}
-	mi := &file_argon_v1_server_proto_msgTypes[8]
+	mi := &file_argon_v1_server_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1588,7 +1661,7 @@ func (x *ClosedPort) String() string {
 func (*ClosedPort) ProtoMessage() {}
 
 func (x *ClosedPort) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[8]
+	mi := &file_argon_v1_server_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1601,7 +1674,7 @@ func (x *ClosedPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClosedPort.ProtoReflect.Descriptor instead.
 func (*ClosedPort) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ClosedPort) GetPort() uint32 {
@@ -1652,7 +1725,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_argon_v1_server_proto_msgTypes[9]
+	mi := &file_argon_v1_server_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1664,7 +1737,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[9]
+	mi := &file_argon_v1_server_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1677,7 +1750,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Drain) GetSince() *timestamppb.Timestamp {
@@ -1728,7 +1801,7 @@ type ServerStop struct {
 
 func (x *ServerStop) Reset() {
 	*x = ServerStop{}
-	mi := &file_argon_v1_server_proto_msgTypes[10]
+	mi := &file_argon_v1_server_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1740,7 +1813,7 @@ func (x *ServerStop) String() string {
 func (*ServerStop) ProtoMessage() {}
 
 func (x *ServerStop) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[10]
+	mi := &file_argon_v1_server_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1753,7 +1826,7 @@ func (x *ServerStop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStop.ProtoReflect.Descriptor instead.
 func (*ServerStop) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ServerStop) GetRunId() string {
@@ -1786,7 +1859,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_argon_v1_server_proto_msgTypes[11]
+	mi := &file_argon_v1_server_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1798,7 +1871,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[11]
+	mi := &file_argon_v1_server_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1811,7 +1884,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Lease) GetServerId() string {
@@ -1875,7 +1948,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_argon_v1_server_proto_msgTypes[12]
+	mi := &file_argon_v1_server_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1887,7 +1960,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[12]
+	mi := &file_argon_v1_server_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1900,7 +1973,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Usage) GetServerId() string {
@@ -1997,7 +2070,7 @@ type ShareUsage struct {
 
 func (x *ShareUsage) Reset() {
 	*x = ShareUsage{}
-	mi := &file_argon_v1_server_proto_msgTypes[13]
+	mi := &file_argon_v1_server_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2009,7 +2082,7 @@ func (x *ShareUsage) String() string {
 func (*ShareUsage) ProtoMessage() {}
 
 func (x *ShareUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[13]
+	mi := &file_argon_v1_server_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2022,7 +2095,7 @@ func (x *ShareUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareUsage.ProtoReflect.Descriptor instead.
 func (*ShareUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ShareUsage) GetName() string {
@@ -2078,7 +2151,7 @@ type WorkloadUsage struct {
 
 func (x *WorkloadUsage) Reset() {
 	*x = WorkloadUsage{}
-	mi := &file_argon_v1_server_proto_msgTypes[14]
+	mi := &file_argon_v1_server_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2090,7 +2163,7 @@ func (x *WorkloadUsage) String() string {
 func (*WorkloadUsage) ProtoMessage() {}
 
 func (x *WorkloadUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[14]
+	mi := &file_argon_v1_server_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2103,7 +2176,7 @@ func (x *WorkloadUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkloadUsage.ProtoReflect.Descriptor instead.
 func (*WorkloadUsage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WorkloadUsage) GetMachineId() string {
@@ -2157,7 +2230,7 @@ type HostFirewallConflict struct {
 
 func (x *HostFirewallConflict) Reset() {
 	*x = HostFirewallConflict{}
-	mi := &file_argon_v1_server_proto_msgTypes[15]
+	mi := &file_argon_v1_server_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2169,7 +2242,7 @@ func (x *HostFirewallConflict) String() string {
 func (*HostFirewallConflict) ProtoMessage() {}
 
 func (x *HostFirewallConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_proto_msgTypes[15]
+	mi := &file_argon_v1_server_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2182,7 +2255,7 @@ func (x *HostFirewallConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFirewallConflict.ProtoReflect.Descriptor instead.
 func (*HostFirewallConflict) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *HostFirewallConflict) GetTraffic() HostTraffic {
@@ -2217,7 +2290,7 @@ var File_argon_v1_server_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x97\x0f\n" +
+	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc2\x0f\n" +
 	"\x06Server\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -2272,7 +2345,13 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\vhost_routes\x18J \x03(\tR\n" +
 	"hostRoutes\x12\x19\n" +
 	"\blink_mtu\x18K \x01(\rR\alinkMtu\x12M\n" +
-	"\x12firewall_conflicts\x18L \x03(\v2\x1e.argon.v1.HostFirewallConflictR\x11firewallConflictsJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"\x8b\x01\n" +
+	"\x12firewall_conflicts\x18L \x03(\v2\x1e.argon.v1.HostFirewallConflictR\x11firewallConflicts\x12)\n" +
+	"\x04qemu\x18M \x01(\v2\x15.argon.v1.QemuSupportR\x04qemuJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"z\n" +
+	"\vQemuSupport\x12)\n" +
+	"\x10machine_versions\x18\x01 \x03(\tR\x0fmachineVersions\x12!\n" +
+	"\fcpu_features\x18\x02 \x03(\tR\vcpuFeatures\x12\x1d\n" +
+	"\n" +
+	"cpu_vendor\x18\x03 \x01(\tR\tcpuVendor\"\x8b\x01\n" +
 	"\rHostInventory\x12\x16\n" +
 	"\x06cpuset\x18\x01 \x01(\tR\x06cpuset\x122\n" +
 	"\n" +
@@ -2467,7 +2546,7 @@ func file_argon_v1_server_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_argon_v1_server_proto_goTypes = []any{
 	(Capability)(0),               // 0: argon.v1.Capability
 	(Architecture)(0),             // 1: argon.v1.Architecture
@@ -2478,64 +2557,66 @@ var file_argon_v1_server_proto_goTypes = []any{
 	(Acceleration)(0),             // 6: argon.v1.Acceleration
 	(HostTraffic)(0),              // 7: argon.v1.HostTraffic
 	(*Server)(nil),                // 8: argon.v1.Server
-	(*HostInventory)(nil),         // 9: argon.v1.HostInventory
-	(*HugePages)(nil),             // 10: argon.v1.HugePages
-	(*HostDevice)(nil),            // 11: argon.v1.HostDevice
-	(*HostNic)(nil),               // 12: argon.v1.HostNic
-	(*Encryption)(nil),            // 13: argon.v1.Encryption
-	(*Disk)(nil),                  // 14: argon.v1.Disk
-	(*DiskUsage)(nil),             // 15: argon.v1.DiskUsage
-	(*ClosedPort)(nil),            // 16: argon.v1.ClosedPort
-	(*Drain)(nil),                 // 17: argon.v1.Drain
-	(*ServerStop)(nil),            // 18: argon.v1.ServerStop
-	(*Lease)(nil),                 // 19: argon.v1.Lease
-	(*Usage)(nil),                 // 20: argon.v1.Usage
-	(*ShareUsage)(nil),            // 21: argon.v1.ShareUsage
-	(*WorkloadUsage)(nil),         // 22: argon.v1.WorkloadUsage
-	(*HostFirewallConflict)(nil),  // 23: argon.v1.HostFirewallConflict
-	(*Meta)(nil),                  // 24: argon.v1.Meta
-	(*Resources)(nil),             // 25: argon.v1.Resources
-	(*timestamppb.Timestamp)(nil), // 26: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 27: google.protobuf.Duration
-	(*ReplicaUsage)(nil),          // 28: argon.v1.ReplicaUsage
+	(*QemuSupport)(nil),           // 9: argon.v1.QemuSupport
+	(*HostInventory)(nil),         // 10: argon.v1.HostInventory
+	(*HugePages)(nil),             // 11: argon.v1.HugePages
+	(*HostDevice)(nil),            // 12: argon.v1.HostDevice
+	(*HostNic)(nil),               // 13: argon.v1.HostNic
+	(*Encryption)(nil),            // 14: argon.v1.Encryption
+	(*Disk)(nil),                  // 15: argon.v1.Disk
+	(*DiskUsage)(nil),             // 16: argon.v1.DiskUsage
+	(*ClosedPort)(nil),            // 17: argon.v1.ClosedPort
+	(*Drain)(nil),                 // 18: argon.v1.Drain
+	(*ServerStop)(nil),            // 19: argon.v1.ServerStop
+	(*Lease)(nil),                 // 20: argon.v1.Lease
+	(*Usage)(nil),                 // 21: argon.v1.Usage
+	(*ShareUsage)(nil),            // 22: argon.v1.ShareUsage
+	(*WorkloadUsage)(nil),         // 23: argon.v1.WorkloadUsage
+	(*HostFirewallConflict)(nil),  // 24: argon.v1.HostFirewallConflict
+	(*Meta)(nil),                  // 25: argon.v1.Meta
+	(*Resources)(nil),             // 26: argon.v1.Resources
+	(*timestamppb.Timestamp)(nil), // 27: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 28: google.protobuf.Duration
+	(*ReplicaUsage)(nil),          // 29: argon.v1.ReplicaUsage
 }
 var file_argon_v1_server_proto_depIdxs = []int32{
-	24, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
+	25, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
 	4,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
-	25, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
-	25, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
+	26, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
+	26, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
 	6,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
-	17, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
-	18, // 6: argon.v1.Server.stop:type_name -> argon.v1.ServerStop
-	26, // 7: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
-	14, // 8: argon.v1.Server.disks:type_name -> argon.v1.Disk
-	16, // 9: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
-	13, // 10: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
-	12, // 11: argon.v1.Server.nics:type_name -> argon.v1.HostNic
+	18, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
+	19, // 6: argon.v1.Server.stop:type_name -> argon.v1.ServerStop
+	27, // 7: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
+	15, // 8: argon.v1.Server.disks:type_name -> argon.v1.Disk
+	17, // 9: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
+	14, // 10: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
+	13, // 11: argon.v1.Server.nics:type_name -> argon.v1.HostNic
 	5,  // 12: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
 	3,  // 13: argon.v1.Server.roles:type_name -> argon.v1.Role
 	0,  // 14: argon.v1.Server.capabilities:type_name -> argon.v1.Capability
 	1,  // 15: argon.v1.Server.architecture:type_name -> argon.v1.Architecture
-	9,  // 16: argon.v1.Server.inventory:type_name -> argon.v1.HostInventory
-	23, // 17: argon.v1.Server.firewall_conflicts:type_name -> argon.v1.HostFirewallConflict
-	10, // 18: argon.v1.HostInventory.huge_pages:type_name -> argon.v1.HugePages
-	11, // 19: argon.v1.HostInventory.devices:type_name -> argon.v1.HostDevice
-	2,  // 20: argon.v1.HostDevice.bus:type_name -> argon.v1.DeviceBus
-	26, // 21: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
-	26, // 22: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
-	26, // 23: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
-	27, // 24: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	26, // 25: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
-	28, // 26: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
-	22, // 27: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
-	15, // 28: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
-	21, // 29: argon.v1.Usage.shares:type_name -> argon.v1.ShareUsage
-	7,  // 30: argon.v1.HostFirewallConflict.traffic:type_name -> argon.v1.HostTraffic
-	31, // [31:31] is the sub-list for method output_type
-	31, // [31:31] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	10, // 16: argon.v1.Server.inventory:type_name -> argon.v1.HostInventory
+	24, // 17: argon.v1.Server.firewall_conflicts:type_name -> argon.v1.HostFirewallConflict
+	9,  // 18: argon.v1.Server.qemu:type_name -> argon.v1.QemuSupport
+	11, // 19: argon.v1.HostInventory.huge_pages:type_name -> argon.v1.HugePages
+	12, // 20: argon.v1.HostInventory.devices:type_name -> argon.v1.HostDevice
+	2,  // 21: argon.v1.HostDevice.bus:type_name -> argon.v1.DeviceBus
+	27, // 22: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
+	27, // 23: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
+	27, // 24: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
+	28, // 25: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	27, // 26: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
+	29, // 27: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
+	23, // 28: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
+	16, // 29: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
+	22, // 30: argon.v1.Usage.shares:type_name -> argon.v1.ShareUsage
+	7,  // 31: argon.v1.HostFirewallConflict.traffic:type_name -> argon.v1.HostTraffic
+	32, // [32:32] is the sub-list for method output_type
+	32, // [32:32] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_proto_init() }
@@ -2551,7 +2632,7 @@ func file_argon_v1_server_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_proto_rawDesc), len(file_argon_v1_server_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -33,6 +33,7 @@ type checkpoints struct {
 	table    *guestTable
 	launcher *launcher
 	hotplug  *hotplug
+	pauses   pauseLimit
 	volumes  Volumes
 	drivers  hypervisor.Registry
 }
@@ -166,8 +167,12 @@ func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *argonv1.Checkpoin
 
 // save writes the guest's memory to the store, with disk snapshots from the same point in time. For
 // a suspend, the guest remains paused afterwards.
-func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) (checkpointResult, error) {
-	var t checkpointResult
+func (cp *checkpoints) save(
+	ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest,
+) (t checkpointResult, err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer func() { err = explainPause(ctx, err) }()
 	suspend := record.ForSuspend(c)
 	memory, err := cp.connectMemory(ctx, c)
 	if err != nil {
@@ -185,6 +190,8 @@ func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argon
 	if t.mode, err = saver.PrepareSave(ctx); err != nil {
 		return t, err
 	}
+	pause := cp.pauses.start(cancel, record.EffectiveHardware(m).GetMemoryBytes())
+	defer pause.Stop()
 	var epochs map[string]uint64
 	if suspend {
 		err = g.handle.Pause(ctx)
@@ -205,6 +212,9 @@ func (cp *checkpoints) save(ctx context.Context, c *argonv1.Checkpoint, m *argon
 			return t, fmt.Errorf("resume guest: %w", err)
 		}
 		t.pause = time.Since(saved.Stopped)
+	}
+	if !suspend {
+		pause.Stop()
 	}
 	if t.totals, err = writeMemory(ctx, memory, c.GetMeta().GetId(), saved.Memory); err != nil {
 		return t, err

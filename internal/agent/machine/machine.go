@@ -48,9 +48,9 @@ type guestSeen struct {
 	// exited is set once the process has exited. poweredOff is set if the guest powered itself off.
 	exited, poweredOff bool
 	status             hypervisor.Status
-	// haltedAt is when the guest's process was first seen stopped by a signal, or zero if it is not
-	// stopped.
-	haltedAt     time.Time
+	// statusSince is when that status was first seen. longPause is set once the guest has not run for briefPause.
+	statusSince  time.Time
+	longPause    bool
 	acceleration hypervisor.Acceleration
 	// machineType is the hypervisor's machine type, or empty if it was not reported.
 	machineType string
@@ -317,7 +317,7 @@ const haltTimeout = 2 * time.Second
 // isHalted reports whether a guest's process has been stopped by a signal for at least haltTimeout.
 // A timeout is needed because there is no way to know whether the process will ever be continued.
 func (g *guestSeen) isHalted(now time.Time) bool {
-	return !g.haltedAt.IsZero() && now.Sub(g.haltedAt) >= haltTimeout
+	return g.status.State == hypervisor.Halted && now.Sub(g.statusSince) >= haltTimeout
 }
 
 // limitsOf returns the desired limits of a machine's guest.

@@ -30,22 +30,30 @@ type launcher struct {
 }
 
 // hardwareOn returns a function that computes the hardware of a guest that boots now with the given
-// acceleration.
-func (l *launcher) hardwareOn(accel hypervisor.Acceleration) func(*argonv1.Machine) *argonv1.Hardware {
+// acceleration. The function also pins the version of the machine type at the first start.
+func (l *launcher) hardwareOn(
+	accel hypervisor.Acceleration, qemu *argonv1.QemuSupport,
+) func(*argonv1.Machine) *argonv1.Hardware {
 	return func(m *argonv1.Machine) *argonv1.Hardware {
 		record.EndDetaching(m)
-		h := record.HardwareOf(m)
+		h, st := record.HardwareOf(m), l.View.State()
+		h.Revision, h.Acceleration = record.HardwareRevision, accelerationOf(accel)
 		m.Run.BootOnce = argonv1.BootFrom_BOOT_FROM_UNSPECIFIED
 		for _, d := range h.GetDisks() {
-			is := l.View.State().Volumes.Get(d.GetId()).GetMedium()
+			is := st.Volumes.Get(d.GetId()).GetMedium()
 			h.CdDrive, h.FloppyDrive = h.CdDrive || is == argonv1.Medium_MEDIUM_CD, h.FloppyDrive || is == argonv1.Medium_MEDIUM_FLOPPY
 		}
-		switch st := l.View.State(); {
-		case accel == hypervisor.Xen, accel == hypervisor.KVM && !hardware.BoardOf(m.GetSpec().GetModel().GetArchitecture()).IsPC():
-			record.SetProcessor(h, argonv1.CpuLevel_CPU_LEVEL_HOST, st.Servers.Get(l.ServerID))
-		case accel == hypervisor.KVM:
-			record.SetProcessor(h, record.EffectiveCPULevel(st.Cluster.GetSettings(), st.Servers.Values()), st.Servers.Get(l.ServerID))
-			h.CpuModel = st.Cluster.GetSettings().GetCpuModel()
+		recorded, model := st.Servers.Get(l.ServerID), m.GetSpec().GetModel()
+		here := &argonv1.Server{CpuName: recorded.GetCpuName(), Qemu: qemu} // The view may predate the probe.
+		isPC := kindOf(accel) == hypervisor.KindVM && hardware.BoardOf(model.GetArchitecture()).IsPC()
+		if isPC && m.GetMachineVersion() == "" {
+			m.MachineVersion = record.CommonMachineVersion(here, st.Servers.Values())
+		}
+		switch {
+		case accel == hypervisor.KVM && isPC:
+			record.SetKVMProcessor(h, record.CPUSettings(model, st.Cluster.GetSettings()), here, st.Servers.Values())
+		case accel == hypervisor.KVM, accel == hypervisor.Xen:
+			record.SetProcessor(h, argonv1.CpuLevel_CPU_LEVEL_HOST, here)
 		}
 		return h
 	}
@@ -69,11 +77,13 @@ func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hype
 		ID: g.id, Name: m.GetMeta().GetName(), CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()),
 		Acceleration: g.acceleration, Limits: limitsOf(m), Ports: ports, Dir: dir, Firmware: hypervisor.Firmware(record.FormatEnum(m.GetSpec().GetFirmware())),
 		Generation: m.GetRun().GetGenerationId(), Container: containerOf(l.View.State(), m),
+		MachineVersion: m.GetMachineVersion(), UUID: record.SystemUUID(m),
 	}
 	g.ports.set, g.secrets.notified = portsOf(m), secretsOf(m)
 	g.hardware.reported = l.initialDiskSizes(m)
 	h := record.EffectiveHardware(m)
 	spec.Model, spec.Processor = hardware.Guest(m.GetSpec().GetModel(), h), hypervisor.Processor(cmp.Or(h.GetCpuModel(), record.FormatEnum(h.GetCpuLevel())))
+	spec.CPUFeatures = h.GetCpuFeatures()
 	spec.Hotplug = hypervisor.HotplugLimits{CPUs: int(h.GetMaxCpus()), MemoryBytes: int64(h.GetMaxMemoryBytes()), BootMemoryBytes: int64(h.GetBootMemoryBytes())}
 	if m.GetSpec().GetCloudInit() != nil {
 		whole, err := l.Store.WithCloudInit(ctx, m)

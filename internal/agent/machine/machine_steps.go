@@ -16,8 +16,10 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 // This file executes the steps that machine.go and status.go choose.
@@ -91,7 +93,7 @@ func (p *Pass) planReport(m *argonv1.Machine, o observation) {
 func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 	rc, key := p.rc, "machine/"+id
 	if epoch := m.GetAssignment().GetEpoch(); reconcile.AssignedTo(m, rc.ServerID) && epoch != local.epoch {
-		local.epoch, local.failures = epoch, failures{}
+		local.epoch, local.assignedAt, local.failures = epoch, p.plan.Now, failures{}
 		p.plan.ResetBackoff(key)
 	}
 	seen := p.observeMachine(key, m, local)
@@ -196,6 +198,7 @@ func (p *Pass) observeMachine(key string, m *argonv1.Machine, local *machine) ma
 		}
 		one := g.guestSeen
 		one.suspending = suspending
+		one.longPause = g.status.State != hypervisor.Running && p.plan.Now.Sub(g.statusSince) >= briefPause
 		seen.guests = append(seen.guests, one)
 	}
 	if seen.disks = p.observeDisks(m); p.rc.table.isHandingOver(m.GetMeta().GetId()) {
@@ -328,7 +331,8 @@ func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
 	if err != nil {
 		return err
 	}
-	m, err = rc.launcher.recordStarting(ctx, id, epoch, rc.launcher.hardwareOn(accel))
+	probe, _ := rc.probed() // Containers, Xen domains and other architectures need no probe.
+	m, err = rc.launcher.recordStarting(ctx, id, epoch, rc.launcher.hardwareOn(accel, probe.QEMU))
 	if err != nil {
 		return err
 	}
@@ -389,15 +393,17 @@ func (rc *Reconciler) accelerationFor(m *argonv1.Machine) (hypervisor.Accelerati
 	if err != nil {
 		return "", err
 	}
-	switch want := driverAcceleration(m.GetSpec().GetAcceleration()); {
-	case want == hypervisor.TCG:
-		return want, nil
-	case want != hypervisor.KVM && probe.Acceleration == hypervisor.Xen: // Dom0 has no KVM.
+	switch {
+	case m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG:
 		return hypervisor.TCG, nil
-	case want == hypervisor.KVM && probe.Acceleration != hypervisor.KVM:
+	case probe.Acceleration == hypervisor.KVM:
+		return hypervisor.KVM, nil
+	case hardware.RequiresKVM(m.GetSpec()):
 		return "", fmt.Errorf("the machine requires KVM, which is unavailable on this server: %s", probe.Reason)
+	case hardware.KeepsAcceleration(m):
+		return "", fmt.Errorf("KVM is unavailable on this server (%s), and %w", probe.Reason, placement.ErrWasAccelerated)
 	}
-	return probe.Acceleration, nil
+	return hypervisor.TCG, nil // This includes dom0, which has no KVM.
 }
 
 // limit applies resource limits to a guest. If the server or the guest does not support a limit,

@@ -111,12 +111,14 @@ func TestNextForMachine(t *testing.T) {
 		{name: "old epoch", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch = 2 }), want: kill},
 		{name: "old epoch, exited", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch, g.exited = 2, true }), want: reap},
 		{name: "attachment ended", machine: placed(wantRunning), seen: machineSeen{guests: []guestSeen{runningGuest()}, disks: disksSeen{endReason: "deposed"}}, want: kill},
-		{name: "briefly halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt = noon.Add(1 - haltTimeout) }), want: noMachineStep},
-		{name: "halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt = noon.Add(-haltTimeout) }), want: kill},
+		{name: "briefly halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.status.State, g.statusSince = hypervisor.Halted, noon.Add(1-haltTimeout) }), want: noMachineStep},
+		{name: "halted", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.status.State, g.statusSince = hypervisor.Halted, noon.Add(-haltTimeout) }), want: kill},
 		{name: "halted during handover", machine: placed(wantRunning), seen: with(func(g *guestSeen) {
-			g.status.State, g.haltedAt, g.phase.is = hypervisor.Halted, noon.Add(-haltTimeout), handingOver
+			g.status.State, g.statusSince, g.phase.is = hypervisor.Halted, noon.Add(-haltTimeout), handingOver
 		}), want: kill},
-		{name: "halted during save", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.haltedAt, g.phase.is = noon.Add(-haltTimeout), saving }), want: noMachineStep},
+		{name: "halted during save", machine: placed(wantRunning), seen: with(func(g *guestSeen) {
+			g.status.State, g.statusSince, g.phase.is = hypervisor.Halted, noon.Add(-haltTimeout), saving
+		}), want: noMachineStep},
 		{name: "powered off", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.status.State = hypervisor.ShutDown }), want: kill},
 		{name: "disk resized", machine: placed(wantRunning), seen: grown(with(func(g *guestSeen) { g.hardware.sizes = []uint64{1} })), want: grow},
 		{name: "disk size already announced", machine: placed(wantRunning), seen: grown(with(func(g *guestSeen) { g.hardware.sizes = []uint64{2} })), want: noMachineStep},

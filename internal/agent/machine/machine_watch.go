@@ -64,13 +64,20 @@ func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, al
 	unrequested := reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch &&
 		record.ToRunHere(m) && g.stop.pressedAt.IsZero() && !g.killed
 	var crash string
-	switch {
+	switch last := rc.table.statusOf(g); {
 	case unrequested && m.GetInstanceOf().GetRun() > 0:
 		if err := rc.recordTaskResult(ctx, m, g); err != nil {
 			return err
 		}
 	case unrequested && g.poweredOff:
-		if err := rc.recordPowerOff(ctx, m); err != nil {
+		e := record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-powered-off", "powered off from inside")
+		if err := rc.recordStop(ctx, m, e); err != nil {
+			return err
+		}
+	case unrequested && stopsAfterCrash(m, last):
+		why := fmt.Sprintf("guest crashed (%s)", last.Reason)
+		e := record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-crashed", why)
+		if err := rc.recordStop(ctx, m, e); err != nil {
 			return err
 		}
 	case unrequested && allowed:
@@ -78,7 +85,7 @@ func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, al
 			crash = "container exited"
 		}
 		how := g.handle.ExitReason()
-		if last := rc.table.statusOf(g); last.State == hypervisor.Crashed {
+		if last.State == hypervisor.Crashed {
 			crash, how = "guest crashed", string(last.Reason)
 		}
 		if how != "" {
@@ -110,24 +117,29 @@ func (m *machine) recentCrashes(now time.Time) uint32 {
 	return uint32(m.crashes)
 }
 
-// recordPowerOff sets a machine's desired state to stopped after its guest powered itself off.
-func (rc *Reconciler) recordPowerOff(ctx context.Context, m *argonv1.Machine) error {
-	const why = "powered off from inside"
+// stopsAfterCrash reports whether a guest's last status calls for stopping its machine instead of restarting it.
+func stopsAfterCrash(m *argonv1.Machine, last hypervisor.Status) bool {
+	noticed := last.Reason == hypervisor.ByPanic || last.Reason == hypervisor.ByWatchdog
+	return noticed && m.GetSpec().GetModel().GetWatchdog() == argonv1.Watchdog_WATCHDOG_STOP
+}
+
+// recordStop sets a machine's desired state to stopped after its guest has ended, and emits the given event.
+func (rc *Reconciler) recordStop(ctx context.Context, m *argonv1.Machine, why *argonv1.Event) error {
 	epoch := m.GetAssignment().GetEpoch()
 	_, err := rc.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
 		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
 			return reconcile.ErrStale
 		}
 		m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
-		observation{state: stateStopping, reason: why}.apply(m, rc.ServerID, rc.Now())
+		observation{state: stateStopping, reason: why.GetMessage()}.apply(m, rc.ServerID, rc.Now())
 		return nil
 	})
 	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("save the guest's poweroff in the catalog: %w", err)
+		return fmt.Errorf("save the guest's stop in the catalog: %w", err)
 	}
-	rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-powered-off", why))
+	rc.Emit(ctx, why)
 	return nil
 }

@@ -50,7 +50,7 @@ func TestResumeClearsHalt(t *testing.T) {
 	if err := a.migrations.resumeGuest(t.Context(), g); err != nil {
 		t.Fatal(err)
 	}
-	if !g.haltedAt.IsZero() || g.status.State != hypervisor.Running {
-		t.Errorf("after resume: status %v, halted since %v", g.status, g.haltedAt)
+	if g.isHalted(noon.Add(time.Hour)) || g.status.State != hypervisor.Running {
+		t.Errorf("after resume: status %v", g.status)
 	}
 }

@@ -27,6 +27,7 @@ type migrations struct {
 	table     *guestTable
 	launcher  *launcher
 	hotplug   *hotplug
+	pauses    pauseLimit
 	volumes   Volumes
 	networks  Networks
 	transport Transport
@@ -100,8 +101,8 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 	defer mg.table.update(func() { _ = mg.table.transition(g, sendEnded, "") })
 	// QEMU does not respond to commands while it waits for the target to read the guest's final
 	// state. An abort must therefore close the connection before it sends QEMU a command.
-	connCtx, closeConn := context.WithCancel(ctx)
-	defer closeConn()
+	connCtx, closeConn := context.WithCancelCause(ctx)
+	defer closeConn(nil)
 	conn, err := mg.transport.Open(connCtx, mig.GetToServerId(), GuestID(m.GetMeta().GetId(), mig.GetEpoch()))
 	if err != nil {
 		return err
@@ -113,18 +114,15 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 		return err
 	}
 	paused := mg.Now()
-	// The disks are detached from here on. The target attaches them once it owns the machine.
-	if err := mg.table.enter(ctx, g, disksReleased, "", func() { g.status.State = hypervisor.Switchover }); err != nil {
-		return err
+	var remaining uint64
+	if g.acceleration != hypervisor.KVM { // Only with KVM is the last pass known to be short.
+		remaining = record.EffectiveHardware(m).GetMemoryBytes()
 	}
-	if err := mg.volumes.AwaitDetached(ctx, m.GetSpec().GetVolumeIds()); err != nil {
-		return err
+	pause := mg.pauses.start(closeConn, remaining)
+	sent, err := mg.switchOver(connCtx, m, g, migrator)
+	if pause.Stop(); err != nil {
+		return explainPause(connCtx, err)
 	}
-	sent, err := migrator.Finish(ctx)
-	if err != nil {
-		return err
-	}
-	mg.table.update(func() { g.status.State = hypervisor.Migrated })
 	// Withdraw the floating IPs from this server. The target server takes them over once it owns
 	// the machine.
 	if err := mg.networks.Release(m); err != nil {
@@ -135,6 +133,23 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 		Progress: progressOf(sent), Downtime: durationpb.New(sent.Downtime), Paused: timestamppb.New(paused),
 	}
 	return mg.handOver(ctx, m, report)
+}
+
+// switchOver detaches the disks of a paused guest, and sends the rest of its state. The target attaches the disks
+// once it owns the machine.
+func (mg *migrations) switchOver(
+	ctx context.Context, m *argonv1.Machine, g *guest, migrator hypervisor.Migrator,
+) (sent hypervisor.Transfer, err error) {
+	if err := mg.table.enter(ctx, g, disksReleased, "", func() { g.status.State = hypervisor.Switchover }); err != nil {
+		return sent, err
+	}
+	if err := mg.volumes.AwaitDetached(ctx, m.GetSpec().GetVolumeIds()); err != nil {
+		return sent, err
+	}
+	if sent, err = migrator.Finish(ctx); err == nil {
+		mg.table.update(func() { g.status.State = hypervisor.Migrated })
+	}
+	return sent, err
 }
 
 // handOver assigns the machine to the guest on the target server. Until that catalog write commits,
@@ -391,9 +406,11 @@ func (p *Pass) planArrival(id string, m *argonv1.Machine, local *machine) {
 	if g == nil || !justArrived(m, rc.ServerID, g.guestSeen) {
 		return
 	}
-	at := g.resumedAfterMigration
-	if at.IsZero() {
-		at = p.plan.Now // The daemon has restarted since the resume, so the exact time is unknown.
+	// The servers' clocks may differ, so this server contributes only a duration. That is unknown if the daemon
+	// has restarted since the resume.
+	at := m.GetAssignment().GetLastMigration().GetEnded().AsTime()
+	if !g.resumedAfterMigration.IsZero() {
+		at = at.Add(g.resumedAfterMigration.Sub(local.assignedAt))
 	}
 	p.plan.Add("arrival/"+id, reconcile.Job{Step: "record", Run: func(ctx context.Context) error { return rc.migrations.recordArrival(ctx, m, at) }})
 }

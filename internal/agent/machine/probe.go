@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -42,10 +44,11 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 		return fmt.Errorf("detect hardware acceleration: %w", err)
 	}
 	_, err = rc.Store.Servers.Update(ctx, rc.ServerID, func(s *argonv1.Server) error {
-		if s.GetAcceleration() == accelerationOf(probe.Acceleration) && s.GetAccelerationDetail() == probe.Reason {
+		before := proto.CloneOf(s)
+		s.Acceleration, s.AccelerationDetail, s.Qemu = accelerationOf(probe.Acceleration), probe.Reason, probe.QEMU
+		if proto.Equal(s, before) {
 			return reconcile.ErrStale
 		}
-		s.Acceleration, s.AccelerationDetail = accelerationOf(probe.Acceleration), probe.Reason
 		return nil
 	})
 	if err != nil && !errors.Is(err, reconcile.ErrStale) {

@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -18,6 +19,8 @@ const (
 	// diskWaitGrace is how long a guest's disk may be blocked before its machine is reported as
 	// paused. It is long enough for a failed replica to be detected.
 	diskWaitGrace = 2 * time.Second
+	// briefPause is how long a checkpoint may pause a guest before its machine is reported as paused.
+	briefPause = 5 * time.Second
 	// resumeInterval is how often a guest that is paused by a full disk is resumed.
 	resumeInterval = 10 * time.Second
 	// hypervisorTimeoutTicks is the time limit for a hypervisor to respond, in multiples of the
@@ -46,6 +49,9 @@ type Options struct {
 	Transport   Transport
 	// StartLimit is the number of guests that may boot at the same time. Zero means no limit.
 	StartLimit int
+	// PauseTimeout is how long a checkpoint or a migration may keep a guest paused, in addition to the time for
+	// copying its memory. Zero means one minute.
+	PauseTimeout time.Duration
 }
 
 // Reconciler manages the guests on this server. Its methods are safe for concurrent use.
@@ -70,15 +76,18 @@ func New(env reconcile.Env, jobs *reconcile.Runner, o Options) *Reconciler {
 	t := &guestTable{Env: env, jobs: jobs, machines: map[string]*machine{}, consoles: map[string]bool{}}
 	l := &launcher{Env: env, table: t, volumes: o.Volumes, ports: o.Ports, networks: o.Networks, dirs: o.Dirs, seeds: o.Seeds, devices: o.Devices, imagePath: o.ImagePath}
 	hp := &hotplug{Env: env, table: t, launcher: l, volumes: o.Volumes}
+	pauses := pauseLimit(cmp.Or(o.PauseTimeout, time.Minute))
 	return &Reconciler{
 		Env: env, jobs: jobs, ports: o.Ports, dirs: o.Dirs, drivers: o.Hypervisors, startLimit: o.StartLimit,
 		table: t, launcher: l, hotplug: hp,
 		monitor: &monitor{Env: env, table: t},
 		migrations: &migrations{
-			Env: env, table: t, launcher: l, hotplug: hp,
+			Env: env, table: t, launcher: l, hotplug: hp, pauses: pauses,
 			volumes: o.Volumes, networks: o.Networks, transport: o.Transport, drivers: o.Hypervisors,
 		},
-		checkpoints: &checkpoints{Env: env, table: t, launcher: l, hotplug: hp, volumes: o.Volumes, drivers: o.Hypervisors},
+		checkpoints: &checkpoints{
+			Env: env, table: t, launcher: l, hotplug: hp, pauses: pauses, volumes: o.Volumes, drivers: o.Hypervisors,
+		},
 	}
 }
 

@@ -115,8 +115,10 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 	switch {
 	case record.ToSuspend(m):
 		o.state = stateSuspending
+	case g.isSaving() && g.longPause:
+		o.state, o.reason = statePaused, "its memory is being saved"
 	case g.isSaving():
-		// A guest is paused only briefly while its memory is saved, so that pause is not reported.
+		// The usual brief pause is not reported.
 	case !record.ToRunHere(m) || !g.stop.pressedAt.IsZero():
 		o.state = stateStopping
 	case g.status.State == hypervisor.ShutDown:

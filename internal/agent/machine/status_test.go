@@ -39,3 +39,12 @@ func TestCrashCountEndsAfterLongRun(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyLongPauseOfCheckpointIsReported(t *testing.T) {
+	for long, want := range map[bool]argonv1.MachineState{false: stateRunning, true: statePaused} {
+		g := guestSeen{longPause: long, phase: guestPhase{is: saving}}
+		if got := observeGuest(placed(wantRunning), g, disksSeen{}).state; got != want {
+			t.Errorf("long pause %v: got %v, want %v", long, got, want)
+		}
+	}
+}

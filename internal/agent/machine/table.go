@@ -49,6 +49,8 @@ type machine struct {
 	// epoch is the epoch of the last assignment seen. Failures under an earlier assignment are
 	// forgotten, because the new one may have a different spec.
 	epoch uint64
+	// assignedAt is when that assignment was first seen.
+	assignedAt time.Time
 	// prepared is the result of unpacking the instance's next image, or nil if there is none yet.
 	prepared *argonv1.PreparedImage
 	// lastStart is the time of the last attempt to start a guest.
@@ -172,10 +174,7 @@ func (g *guest) setStatus(now hypervisor.Status, at time.Time) bool {
 	if g.statusSeq++; now == g.status {
 		return false
 	}
-	g.status, g.haltedAt = now, time.Time{}
-	if now.State == hypervisor.Halted {
-		g.haltedAt = at
-	}
+	g.status, g.statusSince = now, at
 	return true
 }
 

@@ -1,12 +1,22 @@
 package record
 
 import (
+	"cmp"
 	"slices"
 
+	"github.com/google/uuid"
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
+
+// HardwareRevision is the value of Hardware.revision for new guests.
+const HardwareRevision = 1
+
+// SystemUUID returns a machine's SMBIOS system UUID.
+func SystemUUID(m *argonv1.Machine) string {
+	return cmp.Or(m.GetSpec().GetSystemUuid(), uuid.NewSHA1(uuid.NameSpaceURL, []byte("argon:"+OriginalID(m))).String())
+}
 
 // HardwareOf returns the hardware that a machine's guest would have if it were started now.
 func HardwareOf(m *argonv1.Machine) *argonv1.Hardware {

@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"maps"
+	"slices"
+	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
@@ -16,7 +19,8 @@ import (
 const (
 	cpuLevelHost = argonv1.CpuLevel_CPU_LEVEL_HOST
 	minCPULevel  = argonv1.CpuLevel_CPU_LEVEL_V1
-	maxCPULevel  = argonv1.CpuLevel_CPU_LEVEL_V4
+	// MaxCPULevel is the highest x86-64 microarchitecture level.
+	MaxCPULevel = argonv1.CpuLevel_CPU_LEVEL_V4
 )
 
 // ProcessorModels returns the named CPU models that guests can use, each with its CPU feature
@@ -30,6 +34,63 @@ func ProcessorModels() map[string]argonv1.CpuLevel {
 		"Skylake-Server-noTSX-IBRS": v4, "Cascadelake-Server-noTSX": v4, "Icelake-Server-noTSX": v4,
 		"EPYC-IBPB": v3, "EPYC-Rome": v3, "EPYC-Milan": v3,
 	}
+}
+
+// NestedCPUType is the CPU type of machines that can run their own hypervisor.
+const NestedCPUType = "host-nested"
+
+// CPUTypes returns the valid values of Model.cpu_type.
+func CPUTypes() []string {
+	return append([]string{"v1", "v2", "v3", "v4", "host", NestedCPUType}, slices.Sorted(maps.Keys(ProcessorModels()))...)
+}
+
+// CPUSettings returns the settings that select a machine's vCPUs: its own CPU type, or else the cluster's.
+func CPUSettings(m *argonv1.Model, cluster *argonv1.Settings) *argonv1.Settings {
+	switch level, isLevel := ParseEnum[argonv1.CpuLevel](m.GetCpuType()); {
+	case m.GetCpuType() == "":
+		return cluster
+	case m.GetCpuType() == NestedCPUType:
+		return &argonv1.Settings{CpuLevel: cpuLevelHost}
+	case isLevel:
+		return &argonv1.Settings{CpuLevel: level}
+	}
+	return &argonv1.Settings{CpuModel: m.GetCpuType()}
+}
+
+// These are the optional CPU features, by QEMU's names. The lists omit the features that prevent live migration.
+const (
+	// protectionFeatures harden the guest's kernel.
+	protectionFeatures = "smep smap umip rdrand rdseed pcid invpcid"
+	// speculationFeatures let the guest mitigate speculative execution attacks, or tell it that it need not.
+	speculationFeatures = `spec-ctrl stibp ssbd md-clear flush-l1d bhi-ctrl arch-capabilities rdctl-no ibrs-all
+		skip-l1dfl-vmentry ssb-no mds-no pschange-mc-no taa-no sbdr-ssdp-no fbsdp-no psdp-no fb-clear pbrsb-no gds-no
+		rfds-no rfds-clear bhi-no ibpb ibrs amd-stibp amd-ssbd virt-ssbd amd-no-ssb auto-ibrs stibp-always-on sbpb
+		ibpb-brtype srso-no lfence-always-serializing null-sel-clr-base`
+	// speedFeatures work at every level.
+	speedFeatures = "aes pclmulqdq fsgsbase erms fsrm pdpe1gb rdtscp rdpid adx sha-ni clflushopt clwb 3dnowprefetch arat"
+	// xsaveFeatures depend on XSAVE or AVX, and so on level v3.
+	xsaveFeatures = "xsaveopt xsavec xgetbv1 pku gfni vaes vpclmulqdq"
+	// nestingFeatures are only reported. Guests get them through NestedCPUType.
+	nestingFeatures = "vmx svm"
+)
+
+// OptionalCPUFeatures returns the features that a guest of a CPU level gets if all servers have them.
+func OptionalCPUFeatures(level argonv1.CpuLevel) []string {
+	lists := []string{protectionFeatures, speculationFeatures, speedFeatures}
+	if level >= argonv1.CpuLevel_CPU_LEVEL_V3 {
+		lists = append(lists, xsaveFeatures)
+	}
+	return strings.Fields(strings.Join(lists, " "))
+}
+
+// ReportedCPUFeatures returns the features that QemuSupport.cpu_features may list.
+func ReportedCPUFeatures() []string {
+	return append(OptionalCPUFeatures(MaxCPULevel), strings.Fields(nestingFeatures)...)
+}
+
+// SupportsNesting reports whether a server's KVM guests can run their own hypervisor.
+func SupportsNesting(s *argonv1.Server) bool {
+	return len(common(strings.Fields(nestingFeatures), s.GetQemu().GetCpuFeatures())) > 0
 }
 
 // ConfiguredCPULevel returns the CPU feature level that the settings specify for guests, directly
@@ -53,7 +114,7 @@ func EffectiveCPULevel(s *argonv1.Settings, servers iter.Seq[*argonv1.Server]) a
 	if p := ConfiguredCPULevel(s); p != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		return p
 	}
-	all := maxCPULevel
+	all := MaxCPULevel
 	for s := range servers {
 		if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && HasRole(s, RoleCompute) && ServerArchitecture(s) == X86 {
 			all = min(all, max(s.GetCpuLevel(), minCPULevel)) // an unknown level counts as the lowest
@@ -69,17 +130,44 @@ func SetProcessor(h *argonv1.Hardware, p argonv1.CpuLevel, on *argonv1.Server) {
 	}
 }
 
+// SetKVMProcessor sets the CPU fields of h for an x86-64 KVM guest that starts on the given server. A guest with a
+// CPU level also gets the optional features that all servers of that level share.
+func SetKVMProcessor(h *argonv1.Hardware, s *argonv1.Settings, on *argonv1.Server, servers iter.Seq[*argonv1.Server]) {
+	SetProcessor(h, EffectiveCPULevel(s, servers), on)
+	h.CpuModel, h.CpuVendor = s.GetCpuModel(), on.GetQemu().GetCpuVendor()
+	if h.GetCpuModel() != "" || h.GetCpuLevel() == cpuLevelHost {
+		return
+	}
+	h.CpuFeatures = common(OptionalCPUFeatures(h.GetCpuLevel()), on.GetQemu().GetCpuFeatures())
+	for other := range servers {
+		sameVendor := other.GetQemu().GetCpuVendor() == h.GetCpuVendor() // The guest cannot migrate to the others.
+		if sameVendor && HasRole(other, RoleCompute) && !ProcessorBelow(other, h.GetCpuLevel()) {
+			h.CpuFeatures = common(h.GetCpuFeatures(), other.GetQemu().GetCpuFeatures())
+		}
+	}
+}
+
+// common returns the elements of list that are also in other.
+func common(list, other []string) []string { return without(list, without(list, other)) }
+
 // ErrCPUPassthrough means that a guest can only migrate to a server with the same CPU model.
 var ErrCPUPassthrough = errors.New("guest uses host CPU passthrough")
 
 // ProcessorFits returns an error if a running KVM guest is known to be incompatible with a server's
 // CPU.
 func ProcessorFits(h *argonv1.Hardware, s *argonv1.Server) error {
+	missing, vendor := without(h.GetCpuFeatures(), s.GetQemu().GetCpuFeatures()), s.GetQemu().GetCpuVendor()
 	switch p := h.GetCpuLevel(); {
+	case h.GetCpuVendor() != "" && vendor != "" && vendor != h.GetCpuVendor():
+		return fmt.Errorf("guest was started on CPUs from %s, but those of the target server are from %s: "+
+			"stop the machine first", h.GetCpuVendor(), vendor)
 	case p == cpuLevelHost && h.GetCpuName() != s.GetCpuName():
 		return fmt.Errorf("%w of %s, but the target server has %s: stop the machine first", ErrCPUPassthrough, h.GetCpuName(), s.GetCpuName())
 	case p > cpuLevelHost && s.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED && s.GetCpuLevel() < p:
 		return fmt.Errorf("guest was started with CPU level %s, but the target server has only %s: stop the machine first", FormatEnum(p), FormatEnum(s.GetCpuLevel()))
+	case len(missing) > 0:
+		return fmt.Errorf("guest was started with the CPU features %s, which the target server lacks: "+
+			"stop the machine first", strings.Join(missing, ", "))
 	}
 	return nil
 }

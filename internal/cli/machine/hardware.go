@@ -24,8 +24,8 @@ import (
 
 // modelFlags holds the flags that select a hardware profile and override its individual fields.
 type modelFlags struct {
-	profile   string
-	overrides []modelFlag
+	profile, cpuType, uuid string
+	overrides              []modelFlag
 }
 
 // modelFlag is the flag for one field of a machine's virtual hardware configuration.
@@ -56,11 +56,19 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 		newModelFlag("screen", "screen", "video adapter", func(m *argonv1.Model, e argonv1.VideoModel) { m.Screen = e }),
 		newModelFlag("tpm", "tpm", "TPM 2.0 device", func(m *argonv1.Model, e argonv1.Tpm) { m.Tpm = e }),
 		newModelFlag("secure-boot", "secure_boot", "UEFI Secure Boot", func(m *argonv1.Model, e argonv1.SecureBoot) { m.SecureBoot = e }),
+		newModelFlag("watchdog", "watchdog", "action when the guest panics or its watchdog expires",
+			func(m *argonv1.Model, e argonv1.Watchdog) { m.Watchdog = e }),
+		newModelFlag("hyper-v", "hyper_v", "Hyper-V enlightenments under KVM",
+			func(m *argonv1.Model, e argonv1.HyperV) { m.HyperV = e }),
 		newModelFlag("clock", "clock", "time base of the hardware clock", func(m *argonv1.Model, e argonv1.Clock) { m.Clock = e }),
 		newModelFlag("boot-from", "boot", "first boot device", func(m *argonv1.Model, e argonv1.BootFrom) { m.Boot = e }),
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&h.profile, "hardware", "", "virtual hardware `PROFILE`; see `argon machine profile ls` (default: virtio)")
+	flags.StringVar(&h.cpuType, "cpu-type", "",
+		"vCPU `TYPE`, which requires KVM: v1 to v4, host, host-nested or a named model (default: the cluster's)")
+	completion.Words(cmd, "cpu-type", record.CPUTypes()...)
+	flags.StringVar(&h.uuid, "system-uuid", "", "SMBIOS system `UUID` (default: derived from the machine's ID)")
 	for i := range h.overrides {
 		one := &h.overrides[i]
 		flags.StringVar(&one.value, one.flag, "", one.usage+": "+strings.Join(one.known, ", ")+" (default: set by the --hardware profile)")
@@ -74,7 +82,14 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 }
 
 func (h *modelFlags) fields() []specField {
-	fields := []specField{{"hardware", "model.profile", func(m *argonv1.MachineSpec) error { m.Model.Profile = h.profile; return nil }}}
+	fields := []specField{
+		{"hardware", "model.profile", func(m *argonv1.MachineSpec) error { m.Model.Profile = h.profile; return nil }},
+		{"cpu-type", "model.cpu_type", func(m *argonv1.MachineSpec) error { m.Model.CpuType = h.cpuType; return nil }},
+		{"system-uuid", "system_uuid", func(m *argonv1.MachineSpec) error {
+			m.SystemUuid = strings.ToLower(h.uuid)
+			return nil
+		}},
+	}
 	for _, one := range h.overrides {
 		fields = append(fields, specField{one.flag, one.path, func(m *argonv1.MachineSpec) error { return one.put(m.GetModel(), one.value) }})
 	}
@@ -93,6 +108,12 @@ func formatModel(m *argonv1.Model) string {
 	parts := []string{record.FormatEnum(whole.GetChipset()), "disks on " + record.FormatEnum(whole.GetDiskBus()), "NIC " + record.FormatEnum(whole.GetNic())}
 	if hardware.Iothreads(m) {
 		parts = append(parts, "iothreads")
+	}
+	if m.GetCpuType() != "" {
+		parts = append(parts, "CPU "+m.GetCpuType())
+	}
+	if m.GetWatchdog() != argonv1.Watchdog_WATCHDOG_UNSPECIFIED {
+		parts = append(parts, "watchdog "+record.FormatEnum(m.GetWatchdog()))
 	}
 	if hardware.TPM(m) {
 		parts = append(parts, "TPM")

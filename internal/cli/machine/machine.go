@@ -167,6 +167,9 @@ var Details = []output.Column[*argonv1.MachineView]{
 	{Name: "hardware", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(formatModel(v.GetMachine().GetSpec().GetModel()))
 	}},
+	{Name: "machine version", Value: func(v *argonv1.MachineView) output.Cell {
+		return output.Plain(v.GetMachine().GetMachineVersion())
+	}},
 	{Name: "networks", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(formatNetworks(v))
 	}},

@@ -55,6 +55,8 @@ A configuration that no server could provide is rejected.`,
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
 	flags.Uint32Var(&req.Replicas, "replicas", 0, "number of replicas of the volumes created with the machine, and of its checkpoints: 1, 2 or 3")
+	flags.BoolVar(&req.UpgradeMachineType, "upgrade-machine-type", false,
+		"use the newest QEMU machine type that all servers support, from the next start")
 	flags.Int64Var(&req.Revision, "revision", 0, "fail if the machine has changed since this revision, as shown by 'argon machine show'")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.Spec, req.UpdateMask, err = spec.read(cmd); err != nil {
@@ -69,7 +71,8 @@ A configuration that no server could provide is rejected.`,
 		if err := cliflag.CheckChangedReplicas(&req.Replicas)(cmd, nil); err != nil {
 			return err
 		}
-		if req.GetReplicas() == 0 && len(req.GetUpdateMask().GetPaths()) == 0 && !slices.ContainsFunc(partFlagNames, flags.Changed) {
+		changes := req.GetReplicas() > 0 || req.GetUpgradeMachineType() || len(req.GetUpdateMask().GetPaths()) > 0
+		if !changes && !slices.ContainsFunc(partFlagNames, flags.Changed) {
 			return command.Usagef(cmd, "nothing to change: specify at least one flag")
 		}
 		return parts.read(cmd, req)

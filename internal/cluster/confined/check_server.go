@@ -21,6 +21,8 @@ const (
 	maxLeaveParallel = 64
 	// maxCapability is the highest value of the Capability enum that a server may report.
 	maxCapability = 64
+	// maxQEMUSupport limits the size of Server.qemu, in bytes.
+	maxQEMUSupport = 2 << 10
 	// maxRunID limits the length of the IDs with which a server reports its stop and start.
 	maxRunID = 128
 )
@@ -45,7 +47,9 @@ func (c checker) server(was, is, next *argonv1.Server) error {
 	if c.st.Cluster.GetHaPaused() != nil || !is.GetUnfenced() {
 		next.Unfenced = is.GetUnfenced()
 	}
-	for _, rule := range []func(was, is, next *argonv1.Server) error{c.addresses, c.encryption, disks, capabilities, inventory, stopAndStart} {
+	for _, rule := range []func(was, is, next *argonv1.Server) error{
+		c.addresses, c.encryption, disks, capabilities, inventory, qemuSupport, stopAndStart,
+	} {
 		if err := rule(was, is, next); err != nil {
 			return err
 		}
@@ -73,6 +77,12 @@ func mayChangeDrain(was, is *argonv1.Drain) bool {
 		return was.GetLeaving() && is == nil
 	}
 	return is.GetLeaving() && !is.GetEvacuate() && !is.GetAllowDowntime() && is.GetParallel() <= maxLeaveParallel
+}
+
+// qemuSupport limits a server's report of its QEMU, which other servers scan whenever they start a machine.
+func qemuSupport(_, is, next *argonv1.Server) error {
+	next.Qemu = is.GetQemu()
+	return checkReport(is.GetQemu(), maxQEMUSupport)
 }
 
 // inventory limits a server's report of its host resources. Placement scans the lists, and copies

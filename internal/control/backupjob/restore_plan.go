@@ -263,7 +263,10 @@ func (p *plan) machine(st *catalog.State) (err error) {
 	// With a new identity, cloud-init runs again and configures the new MAC addresses.
 	if m.OriginalId = ""; p.chooseAddresses(st, m.GetMeta(), m.GetSpec().GetNetworks()) {
 		m.OriginalId = record.OriginalID(saved)
+	} else {
+		m.Spec.SystemUuid = ""
 	}
+	m.MachineVersion = saved.GetMachineVersion()
 	m.Run = &argonv1.MachineRun{Desired: desiredStopped, GenerationId: catalog.NewGeneration()}
 	m.Status.State, m.Status.Since = argonv1.MachineState_MACHINE_STATE_STOPPED, timestamppb.New(p.Now())
 	if (record.ToRun(saved) || p.options.GetLive() && p.spec.GetType() == record.JobRestore) && !p.options.GetStopped() && !m.GetSpec().GetTemplate() {

@@ -75,6 +75,21 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 			errors.New("no available server can run the machine without emulation, which a cluster admin has not allowed for its project"),
 		})
 	}
+	if d.KeepsAcceleration {
+		must = append(must, condition{
+			func(c *candidate) bool { return c.kvm && d.native(c) || d.usesXen(c) },
+			fmt.Errorf("no available server has hardware acceleration, and %w", ErrWasAccelerated),
+		})
+	}
+	if d.Nested {
+		add(errors.New("no available server supports nested virtualization: load kvm_intel or kvm_amd with nested=1"),
+			record.SupportsNesting)
+	}
+	if v := d.MachineVersion; v != "" {
+		add(fmt.Errorf("no available server's QEMU has version %s of the machine type: "+
+			"upgrade QEMU, or use --upgrade-machine-type", v),
+			func(s *argonv1.Server) bool { return record.MachineVersionFits(v, s) == nil })
+	}
 	if d.NoXen {
 		must = append(must, condition{
 			func(c *candidate) bool { return !d.usesXen(c) },
@@ -117,21 +132,22 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 // server, an identical Demand does not fit either.
 type refusal struct {
 	Need
-	app, networks, kvm bool
-	level              argonv1.CpuLevel
-	hosts              uint64 // Demand.HostArchitectures as a bit set
+	app, networks, kvm, accelerated bool
+	version                         string
+	level                           argonv1.CpuLevel
+	hosts                           uint64 // Demand.HostArchitectures as a bit set
 }
 
 // refusalKey returns the key under which a failure to place this demand is cached. ok is false if
 // the demand has constraints other than resources and the kind of workload, and so cannot be
 // cached.
 func (d *Demand) refusalKey(only string, must []condition) (r refusal, ok bool) {
-	r = refusal{d.Need, d.App != "", d.Networks, d.KVM, d.Level, 0}
+	r = refusal{d.Need, d.App != "", d.Networks, d.KVM, d.KeepsAcceleration, d.MachineVersion, d.Level, 0}
 	for _, a := range d.HostArchitectures {
 		r.hosts |= 1 << uint32(a)
 	}
 	conditions := 0
-	for _, is := range []bool{r.app, r.networks, r.kvm, r.level != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED} {
+	for _, is := range []bool{r.app, r.networks, r.kvm, r.accelerated, r.version != "", r.level != 0} {
 		if is {
 			conditions++
 		}

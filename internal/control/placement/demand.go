@@ -22,6 +22,12 @@ type Demand struct {
 	// NoEmulation and NoXen are set if the machine's project lacks the host access to be emulated,
 	// or to boot its kernel on Xen. Emulated is set if the machine is emulated on any server.
 	NoEmulation, NoXen, Emulated bool
+	// KeepsAcceleration is set if the machine must not fall back to emulation.
+	KeepsAcceleration bool
+	// Nested is set if the guest runs its own hypervisor.
+	Nested bool
+	// MachineVersion is the version of QEMU's machine type that the guest needs, or "" if any will do.
+	MachineVersion string
 	// HostArchitectures restricts placement to servers with one of these architectures, unless it is
 	// empty.
 	HostArchitectures []argonv1.Architecture
@@ -75,6 +81,9 @@ type Demand struct {
 
 // ErrCPULevel is returned when no eligible server supports the required CPU level.
 var ErrCPULevel = errors.New("no available server has CPU level")
+
+// ErrWasAccelerated explains why a machine that allows any acceleration is not emulated.
+var ErrWasAccelerated = errors.New("a machine that has run with KVM is emulated only with --acceleration tcg")
 
 // ErrNoKVM is returned when no eligible server has KVM.
 var ErrNoKVM = errors.New("no available server has KVM")

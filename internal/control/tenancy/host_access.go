@@ -56,6 +56,9 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	if page := spec.GetHugePageBytes(); page != 0 {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_HUGE_PAGES, humanize.IBytes(spec.GetMemoryBytes()) + " in huge pages of " + humanize.IBytes(page)})
 	}
+	if spec.GetModel().GetCpuType() == record.NestedCPUType {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_NESTED_VIRTUALIZATION, "nested virtualization"})
+	}
 	if !canVirtualize(st, spec) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_EMULATION, "emulation"})
 	}

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -32,12 +33,14 @@ type Hypervisor struct {
 	Census *Census
 	// KVM makes Probe find KVM.
 	KVM atomic.Bool
+	// QEMU is what Probe reports together with KVM.
+	QEMU atomic.Pointer[argonv1.QemuSupport]
 }
 
 // Probe implements hypervisor.Hypervisor.
 func (h *Hypervisor) Probe(context.Context) (hypervisor.Probe, error) {
 	if h.KVM.Load() {
-		return hypervisor.Probe{Acceleration: hypervisor.KVM}, nil
+		return hypervisor.Probe{Acceleration: hypervisor.KVM, QEMU: h.QEMU.Load()}, nil
 	}
 	return hypervisor.Probe{Acceleration: hypervisor.TCG, Reason: "fake hypervisor"}, nil
 }

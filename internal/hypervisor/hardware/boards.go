@@ -176,6 +176,10 @@ func pcSetting(s *argonv1.MachineSpec) string {
 		return "a TPM or Secure Boot"
 	case m.GetIothreads() == argonv1.Iothreads_IOTHREADS_ON:
 		return "iothreads"
+	case m.GetCpuType() != "" || m.GetHyperV() == hyperV:
+		return "a CPU type or Hyper-V enlightenments"
+	case cmp.Or(m.GetWatchdog(), noWatchdog) != noWatchdog:
+		return "a watchdog"
 	case m.GetBoot() == argonv1.BootFrom_BOOT_FROM_FLOPPY || m.GetBoot() == argonv1.BootFrom_BOOT_FROM_NETWORK:
 		return "floppy or network boot"
 	case s.GetMaxCpus() > 0 || s.GetMaxMemoryBytes() > 0:

@@ -22,7 +22,23 @@ func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
 		LocalTime: resolved.GetClock() == local, SecureBoot: SecureBoot(m), Plain: Plain(m), FloppyDrive: h.GetFloppyDrive(),
 	}
 	g.CDDrive = h.GetCdDrive() || g.Plain // guests with virtio drivers get a CD drive on demand, at their next start
+	g.Nested = m.GetCpuType() == record.NestedCPUType
+	if h.GetRevision() > 0 {
+		g.Watchdog, g.Balloon, g.HyperV = resolved.GetWatchdog() != noWatchdog, !g.Plain, resolved.GetHyperV() == hyperV
+	}
 	return g
+}
+
+// RequiresKVM reports whether a machine can boot only with KVM.
+func RequiresKVM(s *argonv1.MachineSpec) bool {
+	return s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM || s.GetModel().GetCpuType() != ""
+}
+
+// KeepsAcceleration reports whether a machine must not be emulated, because it last ran with KVM and does not ask
+// for emulation. Such a fallback would look like a successful start, but be many times slower.
+func KeepsAcceleration(m *argonv1.Machine) bool {
+	return m.GetAssignment().GetActiveHardware().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM &&
+		m.GetSpec().GetAcceleration() != argonv1.Acceleration_ACCELERATION_TCG
 }
 
 // Plain reports whether the guest is assumed to have no virtio drivers.

@@ -2,6 +2,7 @@ package hardware
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -65,7 +66,19 @@ func CheckPlatform(s *argonv1.MachineSpec) error {
 	if obstacle := XenObstacle(s); obstacle != "" && WantsXen(s.GetModel()) {
 		return fmt.Errorf("machines on Xen do not support %s", obstacle)
 	}
+	if s.GetSystemUuid() != "" && !hasSMBIOS(s.GetModel()) {
+		return errors.New("only x86-64 machines in QEMU support a system UUID")
+	}
 	return BoardOf(s.GetModel().GetArchitecture()).check(s)
+}
+
+func hasSMBIOS(m *argonv1.Model) bool { return BoardOf(m.GetArchitecture()).IsPC() && !WantsXen(m) }
+
+// InheritUUID gives an imported machine the system UUID of its original, unless it has one or cannot have one.
+func InheritUUID(s *argonv1.MachineSpec, original string) {
+	if hasSMBIOS(s.GetModel()) {
+		s.SystemUuid = cmp.Or(s.GetSystemUuid(), original)
+	}
 }
 
 // Platform describes the hypervisors that can run a machine. The zero value is an x86-64 machine

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -57,6 +58,9 @@ const (
 	tpm     = argonv1.Tpm_TPM_ON
 	secure  = argonv1.SecureBoot_SECURE_BOOT_ON
 	local   = argonv1.Clock_CLOCK_LOCAL
+	hyperV  = argonv1.HyperV_HYPER_V_ON
+
+	noWatchdog = argonv1.Watchdog_WATCHDOG_OFF
 )
 
 // Profiles returns all profiles. The first is the default.
@@ -74,6 +78,7 @@ func Profiles() []Profile {
 			{argonv1.Tpm_TPM_OFF, "rarely needed"},
 			{argonv1.SecureBoot_SECURE_BOOT_OFF, "not every OS is signed"},
 			{argonv1.Iothreads_IOTHREADS_OFF, "with iothreads, the guest stalls while a disk is resized"},
+			{argonv1.HyperV_HYPER_V_OFF, "other systems than Windows use KVM's own paravirtual interfaces"},
 		}},
 		{"modern", "systems from about 2008 or later without virtio drivers", []Setting{
 			{q35, "these systems expect PCI Express"},
@@ -100,6 +105,7 @@ func Profiles() []Profile {
 			{local, "Windows keeps the RTC in local time"},
 			{tpm, "required by Windows Setup; stores the BitLocker key"},
 			{secure, "required by Windows Setup"},
+			{hyperV, "Windows needs fewer exits for its timers and interrupts"},
 		}},
 		{"windows", "existing installations of Windows 7 to 10 and Server 2008 R2 to 2022", []Setting{
 			{q35, "these systems expect PCI Express"},
@@ -107,6 +113,7 @@ func Profiles() []Profile {
 			{e1000e, "the driver ships with Windows"},
 			{usb, "absolute pointer that tracks the viewer's cursor"},
 			{local, "Windows keeps the RTC in local time"},
+			{hyperV, "Windows needs fewer exits for its timers and interrupts"},
 		}},
 		{"windows-2008", "Windows 2000 to Server 2008", []Setting{
 			{ide, "the AHCI driver is missing or does not load"},
@@ -162,6 +169,10 @@ func Resolve(m *argonv1.Model) *argonv1.Model {
 	for _, l := range append(p.Settings, Profiles()[0].Settings...) {
 		setIfUnset(resolved, l.Value)
 	}
+	if resolved.GetDiskBus() != virtio { // Guests without virtio drivers lack those of the watchdog too.
+		setIfUnset(resolved, noWatchdog)
+	}
+	setIfUnset(resolved, argonv1.Watchdog_WATCHDOG_RESTART)
 	return resolved
 }
 
@@ -198,6 +209,9 @@ var ErrUnknownProfile = errors.New("unknown hardware profile")
 func Check(m *argonv1.Model) error {
 	if _, ok := LookupProfile(m.GetProfile()); !ok {
 		return fmt.Errorf("%w %q", ErrUnknownProfile, m.GetProfile())
+	}
+	if t := m.GetCpuType(); t != "" && !slices.Contains(record.CPUTypes(), t) {
+		return fmt.Errorf("unknown CPU type %.40q (want one of %s)", t, strings.Join(record.CPUTypes(), ", "))
 	}
 	if SecureBoot(m) && Resolve(m).GetChipset() != q35 {
 		return errors.New("chipset q35 is required to protect the Secure Boot keys: use chipset q35 or turn Secure Boot off")

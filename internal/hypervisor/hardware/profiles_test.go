@@ -26,6 +26,7 @@ func TestProfiles(t *testing.T) {
 			t.Errorf("%s: %v", p.Name, err)
 		}
 		m.Architecture, m.Hypervisor, m.XenMode = record.X86, argonv1.Hypervisor_HYPERVISOR_QEMU, XenHVM // Profiles do not set these.
+		m.CpuType = "host"
 		whole := Resolve(m).ProtoReflect()
 		for i := range whole.Descriptor().Fields().Len() {
 			if f := whole.Descriptor().Fields().Get(i); !whole.Has(f) {

@@ -25,8 +25,11 @@ const openTimeout = 20 * time.Second
 func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
 	// The machine type is untrusted, because it can come from another server. Reject values that
 	// QEMU would parse as KEY=VALUE options.
-	if strings.ContainsAny(s.Machine, "=,") {
-		return nil, fmt.Errorf("invalid machine type %.64q", s.Machine)
+	if name := s.Machine + s.MachineVersion; strings.ContainsAny(name, "=,") {
+		return nil, fmt.Errorf("invalid machine type %.64q", name)
+	}
+	if err := checkCPUFeatures(s.CPUFeatures); err != nil {
+		return nil, err
 	}
 	b := boardOf(s)
 	args := []string{
@@ -69,7 +72,7 @@ func pcArgs(s hypervisor.Spec) []string {
 		"-global", powerManagement(s.Model.Chipset) + ".disable_s3=1",
 		"-global", powerManagement(s.Model.Chipset) + ".disable_s4=1",
 	}
-	args = append(args, accelArgs(s.Acceleration, s.Processor)...)
+	args = append(args, accelArgs(s)...)
 	if !s.Model.Plain {
 		args = append(args, randomArgs(s)...)
 	}
@@ -79,7 +82,10 @@ func pcArgs(s hypervisor.Spec) []string {
 	if s.Generation != "" {
 		args = append(args, "-device", "vmgenid,guid="+escape(s.Generation))
 	}
-	args = append(args, screenArgs(s)...)
+	if s.UUID != "" {
+		args = append(args, "-uuid", s.UUID)
+	}
+	args = slices.Concat(args, screenArgs(s), watchdogArgs(s), balloonArgs(s))
 	if !s.Model.Plain {
 		args = append(args, agentArgs(s.Dir, boardOf(s))...)
 	}
@@ -172,11 +178,32 @@ func (p properties) args() map[string]any {
 // screenArgs returns the QEMU arguments for the display, which is served only on a Unix socket, and
 // for a pointing device with absolute coordinates.
 func screenArgs(s hypervisor.Spec) []string {
-	args := []string{"-vnc", "unix:" + escape(displaySocket(s.Dir)), "-device", displays[s.Model.Display] + "," + addr(slotScreen).String()}
+	display := displays[s.Model.Display] + "," + sharedSlotAddr(slotScreen, s.Model.Watchdog || s.Model.Balloon)
+	args := []string{"-vnc", "unix:" + escape(displaySocket(s.Dir)), "-device", display}
 	if s.Model.Pointer == hypervisor.VirtIOPointer {
 		args = append(args, "-device", "virtio-tablet-pci,"+sharedSlotAddr(slotPointer, hasUSB(s)))
 	}
 	return args
+}
+
+// watchdogArgs adds a watchdog and a panic device. Both only pause the guest, so that the agent learns of the
+// crash even if it was not connected at the time. The 440FX has no free slot, so the watchdog shares the screen's.
+func watchdogArgs(s hypervisor.Spec) []string {
+	if !s.Model.Watchdog {
+		return nil
+	}
+	return []string{
+		"-device", "pvpanic", "-device", "i6300esb," + addr(slotScreen).String() + ".1",
+		"-action", "panic=pause,watchdog=pause",
+	}
+}
+
+// balloonArgs adds a balloon with free page reporting, unless the guest's memory is pinned on the host.
+func balloonArgs(s hypervisor.Spec) []string {
+	if !s.Model.Balloon || s.HugePageBytes != 0 || len(s.HostDevices) > 0 {
+		return nil
+	}
+	return []string{"-device", "virtio-balloon-pci,id=balloon,free-page-reporting=on," + addr(slotScreen).String() + ".2"}
 }
 
 func clockBase(m hypervisor.Model) string {
@@ -225,18 +252,6 @@ func seedArgs(s hypervisor.Spec) []string {
 
 func seedNode(s hypervisor.Spec) string {
 	return "driver=file,node-name=seed,read-only=on,filename=" + escape(s.Seed)
-}
-
-// EmulatedCPU is the CPU model of an emulated x86 guest. It lacks five-level page tables, which make emulation
-// slower. With ERMS and FSRM, a guest would copy memory with REP MOVSB, which TCG emulates one byte at a time.
-const EmulatedCPU = "max,la57=off,erms=off,fsrm=off"
-
-func accelArgs(a hypervisor.Acceleration, p hypervisor.Processor) []string {
-	if a == hypervisor.KVM {
-		return []string{"-accel", "kvm", "-cpu", processor(p)}
-	}
-	accel := fmt.Sprintf("tcg,thread=multi,tb-size=%d", hypervisor.TranslationBytes>>20)
-	return []string{"-accel", accel, "-cpu", EmulatedCPU}
 }
 
 // networkArgs gives each NIC its own QEMU user-mode network, which has outbound access unless

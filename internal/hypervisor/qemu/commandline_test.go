@@ -36,7 +36,8 @@ func TestCommandLine(t *testing.T) {
 		},
 		"level": {
 			ID: "g", Name: "web", CPUs: 1, MemoryBytes: 128 << 20, Acceleration: hypervisor.KVM, Processor: hypervisor.V3, Dir: "/run/g",
-			Model:    hypervisor.Model{Chipset: hypervisor.Q35, Pointer: hypervisor.USB, LocalTime: true, CDDrive: true, Plain: true},
+			CPUFeatures: []string{"smep", "ibpb"}, MachineVersion: "7.2",
+			Model:    hypervisor.Model{HyperV: true, Chipset: hypervisor.Q35, Pointer: hypervisor.USB, LocalTime: true, CDDrive: true, Plain: true},
 			Disks:    []hypervisor.Disk{{Socket: "/run/v.nbd", Export: "v", Serial: "0", Bus: hypervisor.SATA}, {Slot: 1, Socket: "/run/c.nbd", Export: "c", Serial: "1", Bus: hypervisor.CDDrive}},
 			Networks: []hypervisor.Network{{NIC: hypervisor.E1000E}},
 		},
@@ -72,7 +73,7 @@ func TestProcessors(t *testing.T) {
 		t.Skip("needs QEMU: ", err)
 	}
 	_, known, _ := strings.Cut(string(out), "CPUID flags")
-	for _, feature := range strings.Split(processor(hypervisor.V4), ",+")[1:] {
+	for _, feature := range strings.Split(processor(hypervisor.Spec{Processor: hypervisor.V4}), ",+")[1:] {
 		if !slices.Contains(strings.Fields(known), feature) {
 			t.Errorf("CPU feature %s is unknown to QEMU", feature)
 		}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/hypervisor/hypervisortest"
@@ -31,7 +32,7 @@ func TestConformance(t *testing.T) {
 
 func conforms(t *testing.T, m *argonv1.Model) {
 	w := newFixture(t)
-	w.spec.Model, w.spec.Disks[0].Bus, w.spec.Networks = hardware.Guest(m, nil), hardware.Disk(&argonv1.MachineSpec{Model: m}, 0), []hypervisor.Network{{NIC: hardware.NIC(m)}}
+	w.spec.Model, w.spec.Disks[0].Bus, w.spec.Networks = hardware.Guest(m, &argonv1.Hardware{Revision: record.HardwareRevision}), hardware.Disk(&argonv1.MachineSpec{Model: m}, 0), []hypervisor.Network{{NIC: hardware.NIC(m)}}
 	w.spec.Disks[0].Iothread = hardware.Iothreads(m)
 	hypervisortest.Run(t, hypervisortest.Options{
 		Open: func() (hypervisor.Hypervisor, func()) {

@@ -3,8 +3,6 @@ package qemu
 import (
 	"cmp"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
@@ -20,8 +18,11 @@ var displays = map[hypervisor.Display]string{hypervisor.VGA: "VGA", hypervisor.C
 
 // machineType returns the value of QEMU's -machine option.
 func machineType(s hypervisor.Spec) string {
-	kind := cmp.Or(s.Machine, string(cmp.Or(s.Model.Chipset, "pc")))
-	return escape(kind) + ",hpet=off,usb=off,vmport=off" + pflash(s)
+	kind := string(cmp.Or(s.Model.Chipset, "pc"))
+	if s.MachineVersion != "" {
+		kind = fmt.Sprintf("pc-%s-%s", cmp.Or(s.Model.Chipset, "i440fx"), s.MachineVersion)
+	}
+	return escape(cmp.Or(s.Machine, kind)) + ",hpet=off,usb=off,vmport=off" + pflash(s)
 }
 
 // modelArgs returns the arguments for the devices that attach to the chipset rather than to PCI
@@ -111,40 +112,4 @@ func diskOn(d hypervisor.Disk, n int, chipset hypervisor.Chipset) properties {
 var nics = map[hypervisor.NIC]string{
 	hypervisor.VirtIONIC: "virtio-net-pci", hypervisor.E1000E: "e1000e", hypervisor.E1000: "e1000",
 	hypervisor.RTL8139: "rtl8139", hypervisor.PCnet: "pcnet", hypervisor.NE2K: "ne2k_pci",
-}
-
-// levels lists, for each x86-64 microarchitecture level, the CPU features that the level adds to
-// the previous level. Only features that matter to guests are listed. The lists are taken from the
-// System V ABI supplement, and extended with features that all CPUs of the same generation have.
-var levels = []struct {
-	level hypervisor.Processor
-	has   []string
-}{
-	{hypervisor.V1, []string{"x2apic", "tsc-deadline"}}, // KVM provides these on any host
-	{hypervisor.V2, []string{"ssse3", "sse4.1", "sse4.2", "popcnt"}},
-	{hypervisor.V3, []string{"aes", "pclmulqdq", "avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "abm", "movbe", "xsave"}},
-	{hypervisor.V4, []string{"avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl"}},
-}
-
-// processor returns the value of QEMU's -cpu option. If p is an x86-64 microarchitecture level,
-// features that the host lacks are omitted. If p is a named CPU model, a missing feature prevents
-// the guest from starting.
-func processor(p hypervisor.Processor) string {
-	if p == hypervisor.HostProcessor || p == "host" {
-		return "host"
-	}
-	if !slices.Contains([]hypervisor.Processor{hypervisor.V1, hypervisor.V2, hypervisor.V3, hypervisor.V4}, p) {
-		return escape(string(p)) + ",enforce"
-	}
-	var model strings.Builder
-	model.WriteString("qemu64,-svm")
-	for _, l := range levels {
-		for _, feature := range l.has {
-			model.WriteString(",+" + feature)
-		}
-		if l.level == p {
-			break
-		}
-	}
-	return model.String()
 }

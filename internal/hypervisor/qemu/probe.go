@@ -49,7 +49,13 @@ func (h *Hypervisor) Probe(ctx context.Context) (hypervisor.Probe, error) {
 		}
 		p.Acceleration, p.Reason = hypervisor.TCG, err.Error()
 	}
-	return p, nil
+	if host.Architecture() != record.X86 {
+		return p, nil
+	}
+	if p.QEMU, err = h.querySupport(ctx, path, p.Acceleration); err != nil && ctx.Err() == nil {
+		h.opts.Log.Warn("guests get neither optional CPU features nor a pinned machine type", "err", err)
+	}
+	return p, ctx.Err()
 }
 
 func version(ctx context.Context, path string) (string, error) {
@@ -107,7 +113,8 @@ func (h *Hypervisor) checkKVMSpeed(ctx context.Context, path string) (err error)
 
 // probeArgs returns the QEMU arguments common to all probes.
 func probeArgs(a hypervisor.Acceleration) []string {
-	return append([]string{"-nodefaults", "-no-user-config", "-machine", "pc", "-m", "256", "-display", "none", "-no-reboot"}, accelArgs(a, hypervisor.HostProcessor)...)
+	args := []string{"-nodefaults", "-no-user-config", "-machine", "pc", "-m", "256", "-display", "none", "-no-reboot"}
+	return append(args, accelArgs(hypervisor.Spec{Acceleration: a})...)
 }
 
 // exitCode is QEMU's exit code when the boot sector writes exitValue to isa-debug-exit.

@@ -65,8 +65,8 @@ func (r *runControl) status(ctx context.Context) (hypervisor.Status, error) {
 	if state, ok := runStates[answer.Status]; ok {
 		return hypervisor.Status{State: state}, nil
 	}
-	if slices.Contains(crashStates, answer.Status) {
-		return hypervisor.Status{State: hypervisor.Crashed, Reason: hypervisor.PauseReason(answer.Status)}, nil
+	if reason, ok := crashReasons[answer.Status]; ok {
+		return hypervisor.Status{State: hypervisor.Crashed, Reason: reason}, nil
 	}
 	reason, ok := pauseReasons[answer.Status]
 	if !ok {
@@ -75,7 +75,7 @@ func (r *runControl) status(ctx context.Context) (hypervisor.Status, error) {
 	return hypervisor.Status{State: hypervisor.Paused, Reason: reason}, nil
 }
 
-// runStates, crashStates and pauseReasons translate QEMU's RunState (qapi/run-state.json). Any state not listed
+// runStates, crashReasons and pauseReasons translate QEMU's RunState (qapi/run-state.json). Any state not listed
 // also counts as paused.
 var (
 	runStates = map[string]hypervisor.RunState{
@@ -86,7 +86,11 @@ var (
 		"finish-migrate": hypervisor.Switchover,
 		"postmigrate":    hypervisor.Migrated,
 	}
-	crashStates  = []string{"internal-error", "guest-panicked"}
+	crashReasons = map[string]hypervisor.PauseReason{
+		"internal-error": "internal-error",
+		"guest-panicked": hypervisor.ByPanic,
+		"watchdog":       hypervisor.ByWatchdog,
+	}
 	pauseReasons = map[string]hypervisor.PauseReason{
 		"paused":    hypervisor.ByRequest,
 		"io-error":  hypervisor.ByDisk,

@@ -86,6 +86,7 @@ func (m *Machine) readIncusIndex(from io.Reader) error {
 func (m *Machine) applyIncus(i *incusInstance) {
 	memory, _ := humanize.ParseBytes(i.Config["limits.memory"])
 	h := sourceConfig{cpus: incusCPUs(i.Config["limits.cpu"]), memoryBytes: cmp.Or(memory, 1<<30), uefi: i.Config["security.csm"] != "true"}
+	h.uuid = i.Config["volatile.uuid"]
 	h.Q35, h.NIC, h.SecureBoot = true, "virtio", i.Config["security.secureboot"] != "false"
 	h.LocalTime = strings.HasPrefix(strings.ToLower(i.Config["image.os"]), "windows")
 	for _, name := range slices.SortedFunc(maps.Keys(i.Devices), compareNumbered) {

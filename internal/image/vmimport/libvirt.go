@@ -108,6 +108,7 @@ func (m *Machine) readDomain(text []byte) ([]element, error) {
 	if domain.attr("type") == "xen" {
 		return disks, m.applyXen(h, cmp.Or(map[string]string{"hvm": "hvm", "xenpvh": "pvh"}[os.first("type").Text], "pv"))
 	}
+	h.uuid = domain.first("uuid").Text
 	m.applyConfig(h)
 	return disks, m.applyArchitecture(os.first("type").attr("arch"))
 }

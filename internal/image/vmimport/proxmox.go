@@ -72,6 +72,11 @@ func (m *Machine) readProxmox(text string, disks []string) []string {
 		cpus:        cmp.Or(number(conf["vcpus"]), max(1, number(conf["cores"]))*max(1, number(conf["sockets"]))),
 		memoryBytes: number(strings.TrimPrefix(conf["memory"], "current=")) << 20, uefi: conf["bios"] == "ovmf",
 	}
+	for option := range strings.SplitSeq(conf["smbios1"], ",") {
+		if uuid, ok := strings.CutPrefix(option, "uuid="); ok {
+			h.uuid = uuid
+		}
+	}
 	h.Q35, h.TPM = strings.Contains(conf["machine"], "q35"), conf["tpmstate0"] != ""
 	h.SecureBoot = h.Q35 && strings.Contains(conf["efidisk0"], "pre-enrolled-keys=1")
 	h.LocalTime = conf["localtime"] == "1" || conf["localtime"] == "" && strings.HasPrefix(conf["ostype"], "w")

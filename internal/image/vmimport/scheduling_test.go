@@ -27,3 +27,22 @@ func TestStartSettingsAndHostResources(t *testing.T) {
 		}
 	}
 }
+
+func TestSystemUUIDIsImported(t *testing.T) {
+	const id = "8c5f7c1e-3b52-4d0a-9f11-0123456789ab"
+	const libvirt = argonv1.DefinitionFormat_DEFINITION_FORMAT_LIBVIRT
+	for _, tc := range []struct {
+		format     argonv1.DefinitionFormat
+		text, want string
+	}{
+		{argonv1.DefinitionFormat_DEFINITION_FORMAT_PROXMOX, "scsi0: disk\nsmbios1: base64=1,uuid=" + id, id},
+		{libvirt, "<domain><uuid> " + strings.ToUpper(id) + " </uuid></domain>", id},
+		{libvirt, "<domain><uuid>none</uuid></domain>", ""},
+		{libvirt, "<domain><uuid>" + id + "</uuid><os><type arch='aarch64'/></os></domain>", ""},
+	} {
+		res, err := Convert(&argonv1.ConvertMachineDefinitionRequest{Format: tc.format, Definition: []byte(tc.text)})
+		if got := res.GetSpec().GetSystemUuid(); err != nil || got != tc.want {
+			t.Errorf("%s: got %q, %v; want %q", tc.text, got, err, tc.want)
+		}
+	}
+}

@@ -41,6 +41,9 @@ func PendingRestart(old, now *argonv1.Machine) []string {
 	if old.GetSpec().GetMemoryBytes() != now.GetSpec().GetMemoryBytes() {
 		later = append(later, fmt.Sprintf("%s of memory instead of %s", humanize.IBytes(now.GetSpec().GetMemoryBytes()), humanize.IBytes(old.GetSpec().GetMemoryBytes())))
 	}
+	if old.GetMachineVersion() != now.GetMachineVersion() {
+		later = append(later, "the newest machine type")
+	}
 	switch had, has := old.GetSpec().GetCloudInit() != nil, now.GetSpec().GetCloudInit() != nil; {
 	case had && !has:
 		later = append(later, "no cloud-init data")

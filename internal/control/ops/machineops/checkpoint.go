@@ -286,7 +286,7 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 func restoreCheckpointSpec(m *argonv1.Machine, c *argonv1.Checkpoint) {
 	was := proto.CloneOf(record.AsStarted(c.GetMachine()))
 	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(), was.GetSpec().GetVolumeIds()
-	m.Run.Detaching = nil
+	m.Run.Detaching, m.MachineVersion = nil, was.GetMachineVersion()
 	m.Spec.HugePageBytes = was.GetSpec().GetHugePageBytes() // The restored memory size must be a multiple of it.
 	m.Spec.Firmware, m.Spec.Model, m.Spec.DirectBoot = was.GetSpec().GetFirmware(), was.GetSpec().GetModel(), was.GetSpec().GetDirectBoot()
 	networkops.KeepAntiSpoofing(was.GetSpec().GetNetworks(), m.GetSpec().GetNetworks())

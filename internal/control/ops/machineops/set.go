@@ -71,6 +71,9 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 		return nil, err
 	}
 	ops.SetProtection(m.GetMeta(), req.DeletionProtection)
+	if req.GetUpgradeMachineType() {
+		m.MachineVersion = ""
+	}
 	if to := req.GetNewName(); to != "" && to != name {
 		if err := ops.CheckRenamable(st, catalog.KindMachine, m.GetMeta()); err != nil {
 			return nil, err
@@ -148,7 +151,8 @@ func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 // device are hot-plugged or hot-unplugged.
 func setDevices(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
-	stopped := req.GetBoot() != "" || updatesField(req, "firmware") || updatesField(req, "acceleration") || updatesFieldTree(req, "model") || updatesFieldTree(req, "direct_boot")
+	stopped := req.GetBoot() != "" || updatesField(req, "firmware") || updatesField(req, "acceleration") ||
+		updatesFieldTree(req, "model") || updatesFieldTree(req, "direct_boot") || updatesField(req, "system_uuid")
 	drives := req.GetInsertCd()+req.GetInsertFloppy() != "" || req.GetEjectCd() || req.GetEjectFloppy()
 	nics, err := applyNetworkRequest(st, m, old, req)
 	if err != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
@@ -136,6 +137,10 @@ func checkHardware(s *argonv1.MachineSpec) error {
 		return fmt.Errorf("invalid maximum vCPU count %d (want --max-cpus %d to %d, or 0)", s.GetMaxCpus(), s.GetCpus(), MaxCPUs)
 	case most != 0 && (most < s.GetMemoryBytes() || most > MaxMemory):
 		return fmt.Errorf("invalid maximum memory %s (want --max-memory %s to %s, or 0)", humanize.IBytes(most), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(MaxMemory))
+	case s.GetModel().GetCpuType() != "" && s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG:
+		return errors.New("a CPU type requires KVM: remove --cpu-type, or use another --acceleration")
+	case s.GetSystemUuid() != "" && hypervisor.ParseUUID(s.GetSystemUuid()) != s.GetSystemUuid():
+		return fmt.Errorf("invalid system UUID %.60q (want 8-4-4-4-12 lowercase hex digits)", s.GetSystemUuid())
 	case most != 0 && hardware.Plain(s.GetModel()):
 		return errors.New("memory hot-plug requires virtio, which this machine's hardware model lacks: to disable hot-plug, use --max-memory 0")
 	}

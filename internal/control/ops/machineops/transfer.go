@@ -121,6 +121,7 @@ func receiveDisks(ctx context.Context, p *ops.Parts, stream machineImport, req *
 		applyHints(req, imageops.MachineHints(g.Hints))
 		inheritNICs(p.CachedState(ctx), req.GetSpec(), g)
 		req.Spec.Model = hardware.Merge(g.Model, req.GetSpec().GetModel())
+		hardware.InheritUUID(req.GetSpec(), g.UUID)
 	}
 	if model := req.GetSpec().GetModel(); disks > hardware.MaxDisks(model) {
 		return given, ops.Invalidf("%d disks do not fit on %s: use another --disk-bus", disks, hardware.Bus(model))
@@ -198,6 +199,7 @@ func createImportedMachine(ctx context.Context, p *ops.Parts, s Machines, req *a
 		return nil, nil, err
 	}
 	warnings := ops.PlainHints(networkops.ClearDuplicateMACs(st, req.GetSpec().GetNetworks()))
+	warnings = append(warnings, ops.PlainHints(clearDuplicateUUID(st, req.GetSpec()))...)
 	if m := req.GetSpec().GetModel(); proto.Equal(m, given[0].Model) {
 		warnings = append(warnings, ops.PlainHints(given[0].Notes)...)
 	}
@@ -380,7 +382,7 @@ func (s Machines) ExportMachine(ctx context.Context, req *argonv1.ExportMachineR
 			macs = append(macs, nic.GetMac())
 		}
 	}
-	about := image.Description{Name: name, MACs: macs, Model: m.GetSpec().GetModel(), Hints: image.Hints{
+	about := image.Description{Name: name, MACs: macs, UUID: record.SystemUUID(m), Model: m.GetSpec().GetModel(), Hints: image.Hints{
 		CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()), Firmware: cmp.Or(record.FormatEnum(m.GetSpec().GetFirmware()), "bios"),
 	}}
 	if err := warnOfDirectBoot(m, stream); err != nil {
@@ -448,4 +450,18 @@ func (w *exportWriter) Write(p []byte) (int, error) {
 		sent += n
 	}
 	return sent, nil
+}
+
+// clearDuplicateUUID clears the system UUID of an imported machine if another machine in the project has it.
+func clearDuplicateUUID(st *catalog.State, s *argonv1.MachineSpec) (warnings []string) {
+	if s.GetSystemUuid() == "" {
+		return nil
+	}
+	for m := range st.Machines.InProject() {
+		if record.SystemUUID(m) == s.GetSystemUuid() {
+			s.SystemUuid = ""
+			return []string{fmt.Sprintf("machine %s has the same system UUID: the import gets a new one", m.GetMeta().GetName())}
+		}
+	}
+	return nil
 }

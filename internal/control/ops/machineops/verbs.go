@@ -140,14 +140,14 @@ func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.Co
 		return nil, ops.AlreadyExists("machine", name)
 	}
 	m := &argonv1.Machine{
-		Meta: st.NewMeta(name), Kind: record.KindVM,
+		Meta: st.NewMeta(name), Kind: record.KindVM, MachineVersion: source.GetMachineVersion(),
 		Spec:       proto.CloneOf(source.GetSpec()),
 		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
 		Assignment: &argonv1.Assignment{},
 		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
 	}
 	ops.InheritLabels(m.GetMeta(), source.GetMeta())
-	m.Spec.VolumeIds, m.Spec.Ports, m.Spec.Template = nil, nil, false
+	m.Spec.VolumeIds, m.Spec.Ports, m.Spec.Template, m.Spec.SystemUuid = nil, nil, false, ""
 	GuardSecrets(st, m.GetSpec(), txn)
 	GuardShares(st, m.GetSpec(), txn)
 	if req.GetStopped() {

@@ -34,7 +34,7 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	}
 	needs := shares.NeedsOf(st, m)
 	d := placement.Demand{
-		Need: placement.NeedOf(m), KVM: m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM,
+		Need: placement.NeedOf(m), KVM: hardware.RequiresKVM(m.GetSpec()),
 		Networks: record.InNetwork(m), LANs: bridgedNetworks(st, m), ExternalBridges: floatingIPBridges(st, m),
 		AntiAffinity: record.AntiAffinityGroup(m), Affinity: record.AffinityGroup(m), TPM: hardware.TPM(m.GetSpec().GetModel()),
 		Volumes: m.GetSpec().GetVolumeIds(), First: m.GetRun().GetStartOn(), At: at, Held: placement.NeedOf(recorded),
@@ -45,6 +45,8 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		d.Platform, d.Labels = PlatformOf(st, m), m.GetSpec().GetServerLabels()
 		d.NoEmulation = lacks(st, m, argonv1.HostAccess_HOST_ACCESS_EMULATION)
 		d.Emulated = m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG
+		d.KeepsAcceleration, d.MachineVersion = hardware.KeepsAcceleration(m), m.GetMachineVersion()
+		d.Nested = m.GetSpec().GetModel().GetCpuType() == record.NestedCPUType
 		d.NoXen = m.GetSpec().GetDirectBoot() != nil && lacks(st, m, argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS)
 	}
 	if hardware.HasDedicated(m.GetSpec()) {
@@ -64,6 +66,7 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		d.Platform = hardware.RunningPlatform(m.GetSpec().GetModel(), memory.GetPlatform().GetAcceleration())
 		d.Emulated = memory.GetPlatform().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG
 		d.Started = memory.GetMachine().GetAssignment().GetActiveHardware()
+		d.KeepsAcceleration, d.MachineVersion = false, record.MachineVersion(memory.GetPlatform().GetMachineType())
 		if to := resume.GetServerId(); placement.Alive(st, to) && to != at {
 			d.On = to
 		}
@@ -88,7 +91,7 @@ func PlatformOf(st *catalog.State, m *argonv1.Machine) hardware.Platform {
 // machine boots now. On a server with a lower level, the guest would have fewer CPU features than
 // the machine's record states. The guest's CPU would then change after a migration.
 func requiredCPULevel(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
-	p := record.ConfiguredCPULevel(st.Cluster.GetSettings())
+	p := record.ConfiguredCPULevel(record.CPUSettings(m.GetSpec().GetModel(), st.Cluster.GetSettings()))
 	if p == argonv1.CpuLevel_CPU_LEVEL_HOST || record.IsContainer(m) || m.GetRun().GetResume() != nil ||
 		m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {
 		return argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
@@ -117,7 +120,9 @@ func floatingIPBridges(st *catalog.State, m *argonv1.Machine) (names []string) {
 // Place chooses the server on which a machine should start next.
 func Place(l *placement.Ledger, m *argonv1.Machine) (serverID string, err error) {
 	serverID, err = l.Place(Demand(l.State(), m))
-	if errors.Is(err, placement.ErrNoKVM) {
+	if errors.Is(err, placement.ErrNoKVM) && m.GetSpec().GetModel().GetCpuType() != "" {
+		err = fmt.Errorf("%w, which a machine with a CPU type requires", err)
+	} else if errors.Is(err, placement.ErrNoKVM) {
 		err = fmt.Errorf("%w; create the machine with acceleration auto or tcg", err)
 	}
 	return serverID, err
@@ -143,6 +148,7 @@ func ElsewhereDemand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 	d.Started, d.Level = m.GetAssignment().GetActiveHardware(), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED // The CPU model was fixed at boot.
 	if !record.IsContainer(m) {
 		d.Platform = hardware.RunningPlatform(m.GetSpec().GetModel(), m.GetStatus().GetAcceleration())
+		d.MachineVersion = record.MachineVersion(m.GetStatus().GetMachineType())
 		d.HostArchitectures = []argonv1.Architecture{record.ServerArchitecture(st.Servers.Get(d.At))}
 	}
 	d.Not = []string{m.GetAssignment().GetServerId()}
@@ -161,6 +167,7 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 	need.Platform = hardware.RunningPlatform(m.GetSpec().GetModel(), m.GetStatus().GetAcceleration())
 	free, platform := placement.FreeFor(st, serverID, need), checkSamePlatform(need.Platform, st.Servers.Get(m.GetAssignment().GetServerId()), s)
 	through, processor := bridgedNetworks(st, m), record.ProcessorFits(m.GetAssignment().GetActiveHardware(), s)
+	machineType := record.MachineVersionFits(record.MachineVersion(m.GetStatus().GetMachineType()), s)
 	missing := slices.IndexFunc(through, func(lan *argonv1.Bridged) bool { return !record.SupportsBridged(s, lan) })
 	switch {
 	case serverID == m.GetAssignment().GetServerId():
@@ -187,6 +194,10 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 		return errors.New("the machine has a TPM, which the server does not support: install swtpm there")
 	case processor != nil:
 		return processor
+	case m.GetSpec().GetModel().GetCpuType() == record.NestedCPUType && !record.SupportsNesting(s):
+		return errors.New("the machine uses nested virtualization, which the server does not support")
+	case machineType != nil:
+		return machineType
 	case free.GetMemoryBytes() < need.MemoryOn(s):
 		return fmt.Errorf("the server has %s of memory free, and the machine needs %s (%s plus overhead)",
 			humanize.IBytes(free.GetMemoryBytes()), humanize.IBytes(need.MemoryOn(s)), humanize.IBytes(need.MemoryBytes))

@@ -17,6 +17,7 @@ import { useQuery } from "@/lib/hooks";
 import { parseSize } from "@/lib/parse";
 import { leave, pathOf } from "@/lib/router";
 import { backUp } from "@/pages/backups/actions";
+import { editHardware } from "@/pages/machines/hardware";
 import { convertTemplate, editScheduling } from "@/pages/machines/scheduling";
 import { Bullets, Failure } from "@/ui/display";
 
@@ -179,6 +180,7 @@ export function machineMenu(m: Live<"machine">): Actions {
   return [
     edit(m),
     action(rpc.machine.setMachine, labelEditor(m, "machine")),
+    editHardware(m),
     editScheduling(m),
     backUp("machine", m, { running }),
     !m.record.spec?.template && copy(m),

@@ -49,6 +49,8 @@ function Summary({ machine }: { machine: Live<"machine"> }) {
             ]
               .filter(Boolean)
               .join(", "),
+            "CPU type": spec?.model?.cpuType,
+            "Machine version": machine.record.machineVersion,
             "Failover policy": enumName(FailoverPolicy, spec?.onFailure || FailoverPolicy.RESTART),
             "Start order": spec?.startOrder ? `${spec.startOrder}, delay ${spec.startDelay?.seconds ?? 0}s` : "",
             "Required server labels": pairs(spec?.serverLabels ?? {}).join(", "),

@@ -1,0 +1,48 @@
+package record
+
+import (
+	"fmt"
+	"iter"
+	"regexp"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// This file chooses the version of QEMU's PC machine type. Every QEMU that has a version provides the same virtual
+// hardware for it.
+
+var versionedMachineType = regexp.MustCompile(`^pc-(?:i440fx|q35)-(\d{1,2}\.\d{1,2})$`)
+
+// MachineVersion returns the version of a machine type such as "pc-q35-10.0". It returns "" for the types of other
+// architectures, and for those that a distribution has added.
+func MachineVersion(machineType string) string {
+	if match := versionedMachineType.FindStringSubmatch(machineType); match != nil {
+		return match[1]
+	}
+	return ""
+}
+
+// CommonMachineVersion returns the newest version that the given server shares with all compute servers, or "" if
+// there is none. It ignores the servers whose versions are unknown.
+func CommonMachineVersion(on *argonv1.Server, servers iter.Seq[*argonv1.Server]) string {
+	shared := on.GetQemu().GetMachineVersions()
+	for s := range servers {
+		if versions := s.GetQemu().GetMachineVersions(); len(versions) > 0 && HasRole(s, RoleCompute) {
+			shared = common(shared, versions)
+		}
+	}
+	if len(shared) == 0 {
+		return ""
+	}
+	return shared[0]
+}
+
+// MachineVersionFits returns an error if a server's QEMU is known to lack a version. Every server fits "".
+func MachineVersionFits(version string, s *argonv1.Server) error {
+	if has := s.GetQemu().GetMachineVersions(); version != "" && len(has) > 0 && !slices.Contains(has, version) {
+		return fmt.Errorf("the server's QEMU lacks version %s of the machine type, and has %s to %s",
+			version, has[len(has)-1], has[0])
+	}
+	return nil
+}

@@ -1,0 +1,61 @@
+package record
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func qemuServer(vendor string, level argonv1.CpuLevel, features, versions string) *argonv1.Server {
+	return &argonv1.Server{
+		Roles: []argonv1.Role{RoleCompute}, Acceleration: argonv1.Acceleration_ACCELERATION_KVM, CpuLevel: level,
+		Qemu: &argonv1.QemuSupport{
+			CpuVendor: vendor, CpuFeatures: strings.Fields(features), MachineVersions: strings.Fields(versions),
+		},
+	}
+}
+
+func TestCommonMachineVersion(t *testing.T) {
+	newer, older := qemuServer("", 0, "", "10.0 9.2 7.2"), qemuServer("", 0, "", "7.2 7.1")
+	storage := &argonv1.Server{Qemu: older.GetQemu()}
+	for want, other := range map[string]*argonv1.Server{"7.2": older, "10.0": storage, "": qemuServer("", 0, "", "0.1")} {
+		if got := CommonMachineVersion(newer, slices.Values([]*argonv1.Server{newer, other, {}})); got != want {
+			t.Errorf("got version %q, want %q", got, want)
+		}
+	}
+	for machineType, fits := range map[string]bool{"pc-q35-10.0": false, "pc-i440fx-7.2": true, "pc-q35-rhel9.2.0": true} {
+		if err := MachineVersionFits(MachineVersion(machineType), older); (err == nil) != fits {
+			t.Errorf("%s: got %v", machineType, err)
+		}
+	}
+}
+
+func TestKVMProcessor(t *testing.T) {
+	const v2, v3 = argonv1.CpuLevel_CPU_LEVEL_V2, argonv1.CpuLevel_CPU_LEVEL_V3
+	here := qemuServer("Intel", v3, "smep smap spec-ctrl xsavec vmx", "")
+	older, amd := qemuServer("Intel", v2, "smep spec-ctrl vmx", ""), qemuServer("AMD", v3, "smep", "")
+	servers := slices.Values([]*argonv1.Server{here, older, amd})
+	for _, tc := range []struct{ cpuType, features, refusal string }{
+		{"", "smep spec-ctrl", ""},
+		{"v3", "smep smap spec-ctrl xsavec", "CPU level v3"},
+		{"EPYC-Rome", "", "CPU level v3"},
+		{NestedCPUType, "", ""},
+	} {
+		h := &argonv1.Hardware{}
+		SetKVMProcessor(h, CPUSettings(&argonv1.Model{CpuType: tc.cpuType}, nil), here, servers)
+		if got := strings.Join(h.GetCpuFeatures(), " "); got != tc.features {
+			t.Errorf("CPU type %q has the features %q, want %q", tc.cpuType, got, tc.features)
+		}
+		if err := ProcessorFits(h, older); (err != nil) != (tc.refusal != "") || err != nil && !strings.Contains(err.Error(), tc.refusal) {
+			t.Errorf("CPU type %q on the older server: got %v, want %q", tc.cpuType, err, tc.refusal)
+		}
+		if ProcessorFits(h, here) != nil || ProcessorFits(h, amd) == nil {
+			t.Errorf("CPU type %q must fit its own server, and no CPU of another vendor", tc.cpuType)
+		}
+	}
+	if ProcessorFits(&argonv1.Hardware{CpuLevel: v2, CpuFeatures: []string{"smap"}}, older) == nil {
+		t.Error("a guest with SMAP fits a server without it")
+	}
+}

@@ -1,0 +1,42 @@
+package qemu
+
+import (
+	"context"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+func TestCrashIsNoticed(t *testing.T) {
+	for reason, code := range map[hypervisor.PauseReason][]byte{
+		hypervisor.ByPanic: {0xba, 0x05, 0x05, 0xb0, 0x01, 0xee}, // Write PVPANIC_PANICKED to port 0x505.
+		hypervisor.ByWatchdog: {
+			0xba, 0xf8, 0x0c, 0x66, 0xb8, 0x60, 0x11, 0x00, 0x80, 0x66, 0xef, // Select register 0x60 of 00:02.1.
+			0xb2, 0xfc, 0xb8, 0x07, 0x00, 0xef, // Count at 1 MHz, without an interrupt.
+			0xb2, 0xf8, 0x66, 0xb8, 0x68, 0x11, 0x00, 0x80, 0x66, 0xef, // Select register 0x68.
+			0xb2, 0xfc, 0xb0, 0x02, 0xee, // Start the watchdog.
+		},
+	} {
+		for _, chipset := range []hypervisor.Chipset{hypervisor.PC, hypervisor.Q35} {
+			t.Run(string(reason)+string(chipset), func(t *testing.T) {
+				t.Parallel()
+				w, sector := newFixture(t), testBootSector()
+				copy(sector, append(code[:len(code):len(code)], 0xf4, 0xeb, 0xfd)) // Then halt.
+				w.write(0, sector)
+				w.spec.Model = hypervisor.Model{Chipset: chipset, Watchdog: true, Balloon: true}
+				g := w.start()
+				ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+				defer cancel()
+				var got hypervisor.Status
+				err := g.monitor.wait(ctx, func(ctx context.Context) (bool, error) {
+					now, err := g.Status(ctx)
+					got = now
+					return err == nil && now.State != hypervisor.Running, nil
+				})
+				if want := (hypervisor.Status{State: hypervisor.Crashed, Reason: reason}); got != want {
+					t.Errorf("got %+v, %v; want %+v", got, err, want)
+				}
+			})
+		}
+	}
+}
