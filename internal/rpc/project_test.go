@@ -171,9 +171,9 @@ func TestHostAccess(t *testing.T) {
 	editor.fails("without emulation", "StartMachine", `{"name": "c"}`)
 	w.changeServer("B", func(s *argonv1.Server) { s.Acceleration = argonv1.Acceleration_ACCELERATION_KVM })
 	editor.fails("needs emulation", "CreateMachine", newMachine, "d", `, "acceleration": "ACCELERATION_TCG"`)
+	editor.fails("needs nested virtualization", "SetMachine",
+		`{"name": "c", "spec": {"model": {"cpuType": "host-nested"}}}`)
 	editor.ok("StartMachine", `{"name": "c"}`)
-	editor.fails("needs nested virtualization", "CreateMachine",
-		`{"name": "d", "stopped": true, "diskBytes": 1048576, "spec": {"model": {"cpuType": "host-nested"}}}`)
 
 	const adminOnly = "only a cluster admin"
 	editor.fails(adminOnly, "CreateNetwork", `{"name": "x", "spec": {"bridged": {"bridge": "br0"}}}`)
