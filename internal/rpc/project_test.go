@@ -271,8 +271,8 @@ func TestEditorsCannotCaptureAddresses(t *testing.T) {
 
 func TestQuotaReservesScheduledCheckpoints(t *testing.T) {
 	w := newTenants(t)
-	// The quota would suffice if the saved memory had no overhead.
-	w.root.ok("SetProject", `{"name": "shop", "spec": {"quota": {"storageBytes": %d}}}`, 132<<20)
+	// The quota would suffice for two checkpoints if the saved memory had no overhead.
+	w.root.ok("SetProject", `{"name": "shop", "spec": {"quota": {"storageBytes": %d}}}`, 260<<20)
 	w.root.in("shop").fails("storage quota", "CreateMachine", newMachine, "web", `, "memoryBytes": 134217728, "checkpointInterval": "3600s", "checkpointsKept": 1`)
 }
 

@@ -99,19 +99,30 @@ func (u *Usage) addMachine(st *catalog.State, m *argonv1.Machine) {
 	u.CPUs += uint64(max(spec.GetCpus(), active.GetCpus()))
 	u.MemoryBytes += max(spec.GetMemoryBytes(), active.GetMemoryBytes())
 	u.IPs += bridgedNICs(st, spec)
-	if spec.GetCheckpointInterval().AsDuration() == 0 {
-		return
+	u.reserveCheckpoints(st, m)
+}
+
+// reserveCheckpoints adds the storage that the controller and the agents will allocate for a machine's checkpoints
+// without checking the quota.
+func (u *Usage) reserveCheckpoints(st *catalog.State, m *argonv1.Machine) {
+	var future, withoutSnapshots uint64
+	if m.GetSpec().GetCheckpointInterval().AsDuration() > 0 {
+		future = uint64(max(1, m.GetSpec().GetCheckpointsKept())) + 1 // The oldest goes once the next is ready.
 	}
-	// Reserve space for the scheduled checkpoints that the controller has yet to take.
-	pending := uint64(spec.GetCheckpointsKept())
 	for c := range st.CheckpointsOf(m.GetMeta().GetId()) {
-		if pending > 0 && c.GetPurpose() == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED {
-			pending--
+		scheduled := c.GetPurpose() == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED
+		if future > 0 && scheduled && st.Volumes.Has(c.GetMemoryVolumeId()) {
+			future--
+		}
+		if record.BeingTaken(c) && !record.ForSuspend(c) && len(c.GetSnapshots()) == 0 {
+			withoutSnapshots++
 		}
 	}
-	u.addStorage(machines.MemoryVolumeBytes(m), pending)
-	for _, id := range spec.GetVolumeIds() {
-		u.addStorage(st.Volumes.Get(id).GetSizeBytes(), pending)
+	if future > 0 {
+		u.addStorage(machines.MemoryVolumeBytes(m), future)
+	}
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		u.addStorage(st.Volumes.Get(id).GetSizeBytes(), future+withoutSnapshots)
 	}
 }
 

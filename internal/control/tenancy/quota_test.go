@@ -2,10 +2,14 @@ package tenancy
 
 import (
 	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
 // Each case updates an app whose only instance has four vCPUs, a writable layer and the volume data-1.
@@ -36,6 +40,32 @@ func TestUsageCoversTheWholeUpdate(t *testing.T) {
 		})
 		if got := UsageOf(st); got != tt.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, tt.want)
+		}
+	}
+}
+
+// Usage must not grow when the agent or the controller carries out what admission has allowed.
+func TestUsageCoversCheckpointsInAdvance(t *testing.T) {
+	st := catalog.NewState()
+	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "m"}, Spec: &argonv1.MachineSpec{
+		VolumeIds: []string{"V"}, CheckpointInterval: durationpb.New(time.Hour), CheckpointsKept: 1,
+	}}
+	disk := &argonv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "v"}, SizeBytes: 10}
+	st.Machines.Put("M", m)
+	st.Volumes.Put("V", disk)
+	want := UsageOf(st)
+	for _, id := range []string{"kept", "next"} {
+		c := &argonv1.Checkpoint{
+			Meta: &argonv1.Meta{Id: id, Name: id}, MachineId: "M", MemoryVolumeId: id,
+			Purpose: argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED,
+			State:   argonv1.CheckpointState_CHECKPOINT_STATE_TAKING,
+		}
+		st.Checkpoints.Put(id, c)
+		st.Volumes.Put(id, &argonv1.Volume{Meta: c.GetMeta(), SizeBytes: machines.MemoryVolumeBytes(m)})
+		requested := UsageOf(st)
+		c.Snapshots, disk.Snapshots = map[string]uint32{"V": 1}, append(disk.Snapshots, &argonv1.Snapshot{})
+		if taken := UsageOf(st); requested != want || taken != want {
+			t.Errorf("checkpoint %s changes the usage from %+v to %+v, and then to %+v", id, want, requested, taken)
 		}
 	}
 }
