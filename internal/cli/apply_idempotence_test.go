@@ -141,6 +141,8 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"DevicePoolSpec.projects":                {`[default]`},
 	"DirectBoot.kernel":                      {`kernel`},
 	"DirectBoot.initrd":                      {`initrd`},
+	"MachineSpec.system_uuid":                {`8c5f7c1e-3b52-4d0a-9f11-0123456789ab`},
+	"Model.cpu_type":                         {`host`},
 	"Model.profile":                          {`legacy`},
 	"NetworkInterface.addresses":             {`[10.7.0.9]`, `["FD00:7:0::9", 10.7.0.9]`},
 	"NetworkInterface.allowed_ips":           {`["FD00:7:0::99", 192.168.0.0/24]`},

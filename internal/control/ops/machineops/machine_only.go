@@ -45,6 +45,7 @@ func RejectMachineSettings(_ *catalog.State, g *argonv1.App) error {
 	for _, name := range []protoreflect.Name{
 		"acceleration", "firmware", "cloud_init", "checkpoint_interval", "checkpoints_kept", "model", "max_cpus", "max_memory_bytes", "boot_url",
 		"start_order", "start_delay", "server_labels", "template", "cpuset", "huge_page_bytes", "device_pools",
+		"system_uuid", "direct_boot",
 	} {
 		f := m.Descriptor().Fields().ByName(name)
 		if m.Has(f) && (f.Message() == nil || f.IsMap() || len(ops.PopulatedPaths(m.Get(f).Message(), "")) > 0) {
