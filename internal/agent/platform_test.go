@@ -17,25 +17,13 @@ func (h *host) restartDaemon() {
 	h.start()
 }
 
-func (w *testCluster) changeMachine(change func(*argonv1.Machine)) {
-	w.t.Helper()
-	_, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
-		change(m)
-		return nil
-	})
-	if err != nil {
-		w.t.Fatal(err)
-	}
-}
-
 // setKVM gives a host KVM and a QEMU with the given machine versions. Without versions, it takes KVM away.
 func (w *testCluster) setKVM(name string, versions ...string) {
 	w.t.Helper()
 	h := w.hosts[name]
-	h.stopDaemon()
 	h.hypervisor.KVM.Store(len(versions) > 0)
 	h.hypervisor.QEMU.Store(&argonv1.QemuSupport{MachineVersions: versions})
-	h.start()
+	h.restartDaemon()
 	w.until("probed", func(st *catalog.State) bool {
 		return len(st.Servers.Get(name).GetQemu().GetMachineVersions()) == len(versions)
 	})
@@ -50,7 +38,7 @@ func TestWatchdogActions(t *testing.T) {
 		s := st.Machines.Get("m").GetStatus()
 		return s.GetState() == stateRunning && s.GetStarts() == 2
 	})
-	w.changeMachine(func(m *argonv1.Machine) { m.Spec.Model = &argonv1.Model{Watchdog: argonv1.Watchdog_WATCHDOG_STOP} })
+	w.updateMachine(func(m *argonv1.Machine) { m.Spec.Model = &argonv1.Model{Watchdog: argonv1.Watchdog_WATCHDOG_STOP} })
 	w.hosts["a"].catchUp()
 	w.hosts["a"].guest().Set(hypervisor.Status{State: hypervisor.Crashed, Reason: hypervisor.ByWatchdog})
 	w.until("stopped by the watchdog", func(st *catalog.State) bool {
@@ -68,7 +56,7 @@ func TestMachineVersionIsPinned(t *testing.T) {
 	for _, want := range []string{"7.2", "10.0"} {
 		w.stopAndDetach()
 		if want == "10.0" {
-			w.changeMachine(func(m *argonv1.Machine) { m.MachineVersion = "" })
+			w.updateMachine(func(m *argonv1.Machine) { m.MachineVersion = "" })
 		}
 		w.setDesired(argonv1.DesiredState_DESIRED_STATE_RUNNING)
 		epoch = w.waitRunning(epoch).GetAssignment().GetEpoch()
@@ -94,7 +82,7 @@ func TestNoFallbackFromKVM(t *testing.T) {
 	w.until("refused by the controller", func(st *catalog.State) bool {
 		return refused(st) && st.Machines.Get("m").GetAssignment().GetServerId() == ""
 	})
-	w.changeMachine(func(m *argonv1.Machine) { m.Spec.Acceleration = argonv1.Acceleration_ACCELERATION_TCG })
+	w.updateMachine(func(m *argonv1.Machine) { m.Spec.Acceleration = argonv1.Acceleration_ACCELERATION_TCG })
 	w.waitRunning(0)
 }
 
@@ -103,7 +91,7 @@ func withPauseTimeout(t *testing.T) *testCluster {
 	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	h := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()]
-	w.changeMachine(func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Assignment.ActiveHardware.MemoryBytes = 1<<20, 1<<20 })
+	w.updateMachine(func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Assignment.ActiveHardware.MemoryBytes = 1<<20, 1<<20 })
 	w.pauseTimeout = time.Millisecond
 	h.restartDaemon()
 	return w

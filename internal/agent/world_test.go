@@ -158,13 +158,7 @@ func (w *testCluster) create(replicas uint32, on ...string) {
 // setDesired sets the machine's desired state.
 func (w *testCluster) setDesired(wanted argonv1.DesiredState) {
 	w.t.Helper()
-	_, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
-		m.Run.Desired = wanted
-		return nil
-	})
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	w.updateMachine(func(m *argonv1.Machine) { m.Run.Desired = wanted })
 }
 
 // until waits until the catalog satisfies ok.

@@ -75,22 +75,12 @@ func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, al
 			return err
 		}
 	case unrequested && stopsAfterCrash(m, last):
-		why := fmt.Sprintf("guest crashed (%s)", last.Reason)
-		e := record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-crashed", why)
+		e := record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-crashed", describeCrash(m, g, last))
 		if err := rc.recordStop(ctx, m, e); err != nil {
 			return err
 		}
 	case unrequested && allowed:
-		if crash = "guest process exited unexpectedly"; record.IsContainer(m) {
-			crash = "container exited"
-		}
-		how := g.handle.ExitReason()
-		if last.State == hypervisor.Crashed {
-			crash, how = "guest crashed", string(last.Reason)
-		}
-		if how != "" {
-			crash += " (" + how + ")"
-		}
+		crash = describeCrash(m, g, last)
 		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-crashed", crash+"; restarting"))
 	}
 	rc.launcher.cleanUp(g)
@@ -107,6 +97,21 @@ func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, al
 		local.restartAt, local.crash = rc.Now().Add(reconcile.Pause(local.crashes)), crash
 	}
 	return nil
+}
+
+// describeCrash explains why a guest with the given last status has exited.
+func describeCrash(m *argonv1.Machine, g *guest, last hypervisor.Status) string {
+	what, how := "guest process exited unexpectedly", g.handle.ExitReason()
+	switch {
+	case last.State == hypervisor.Crashed:
+		what, how = "guest crashed", string(last.Reason)
+	case record.IsContainer(m):
+		what = "container exited"
+	}
+	if how == "" {
+		return what
+	}
+	return fmt.Sprintf("%s (%s)", what, how)
 }
 
 // recentCrashes returns the number of consecutive crashes, or 0 once the guest has run for longRun.

@@ -12,10 +12,18 @@ import (
 // This file chooses the version of QEMU's PC machine type. Every QEMU that has a version provides the same virtual
 // hardware for it.
 
-var versionedMachineType = regexp.MustCompile(`^pc-(?:i440fx|q35)-(\d{1,2}\.\d{1,2})$`)
+const versionPattern = `(\d{1,2}\.\d{1,2})`
+
+var (
+	machineVersion       = regexp.MustCompile(`^` + versionPattern + `$`)
+	versionedMachineType = regexp.MustCompile(`^pc-(?:i440fx|q35)-` + versionPattern + `$`)
+)
+
+// IsMachineVersion reports whether v has the form of a version, such as "10.0".
+func IsMachineVersion(v string) bool { return machineVersion.MatchString(v) }
 
 // MachineVersion returns the version of a machine type such as "pc-q35-10.0". It returns "" for the types of other
-// architectures, and for those that a distribution has added.
+// architectures, and for types specific to a distribution.
 func MachineVersion(machineType string) string {
 	if match := versionedMachineType.FindStringSubmatch(machineType); match != nil {
 		return match[1]

@@ -39,6 +39,9 @@ func ProcessorModels() map[string]argonv1.CpuLevel {
 // NestedCPUType is the CPU type of machines that can run their own hypervisor.
 const NestedCPUType = "host-nested"
 
+// WantsNesting reports whether a machine asks to run its own hypervisor.
+func WantsNesting(m *argonv1.Model) bool { return m.GetCpuType() == NestedCPUType }
+
 // CPUTypes returns the valid values of Model.cpu_type.
 func CPUTypes() []string {
 	return append([]string{"v1", "v2", "v3", "v4", "host", NestedCPUType}, slices.Sorted(maps.Keys(ProcessorModels()))...)
@@ -49,7 +52,7 @@ func CPUSettings(m *argonv1.Model, cluster *argonv1.Settings) *argonv1.Settings 
 	switch level, isLevel := ParseEnum[argonv1.CpuLevel](m.GetCpuType()); {
 	case m.GetCpuType() == "":
 		return cluster
-	case m.GetCpuType() == NestedCPUType:
+	case WantsNesting(m):
 		return &argonv1.Settings{CpuLevel: cpuLevelHost}
 	case isLevel:
 		return &argonv1.Settings{CpuLevel: level}
@@ -61,7 +64,7 @@ func CPUSettings(m *argonv1.Model, cluster *argonv1.Settings) *argonv1.Settings 
 const (
 	// protectionFeatures harden the guest's kernel.
 	protectionFeatures = "smep smap umip rdrand rdseed pcid invpcid"
-	// speculationFeatures let the guest mitigate speculative execution attacks, or tell it that it need not.
+	// speculationFeatures let the guest mitigate speculative execution attacks, or show that the CPU is immune.
 	speculationFeatures = `spec-ctrl stibp ssbd md-clear flush-l1d bhi-ctrl arch-capabilities rdctl-no ibrs-all
 		skip-l1dfl-vmentry ssb-no mds-no pschange-mc-no taa-no sbdr-ssdp-no fbsdp-no psdp-no fb-clear pbrsb-no gds-no
 		rfds-no rfds-clear bhi-no ibpb ibrs amd-stibp amd-ssbd virt-ssbd amd-no-ssb auto-ibrs stibp-always-on sbpb
@@ -148,7 +151,9 @@ func SetKVMProcessor(h *argonv1.Hardware, s *argonv1.Settings, on *argonv1.Serve
 }
 
 // common returns the elements of list that are also in other.
-func common(list, other []string) []string { return without(list, without(list, other)) }
+func common(list, other []string) []string {
+	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return !slices.Contains(other, s) })
+}
 
 // ErrCPUPassthrough means that a guest can only migrate to a server with the same CPU model.
 var ErrCPUPassthrough = errors.New("guest uses host CPU passthrough")

@@ -59,7 +59,7 @@ func (c checker) machine(was, is, next *argonv1.Machine) error {
 	if is.GetAssignment().GetFormerServerId() == "" {
 		next.Assignment.FormerServerId = ""
 	}
-	if v := is.GetMachineVersion(); was.GetMachineVersion() == "" && isMachineVersion(v) {
+	if v := is.GetMachineVersion(); was.GetMachineVersion() == "" && record.IsMachineVersion(v) {
 		next.MachineVersion = v
 	}
 	c.run(was, is, next)
@@ -68,8 +68,6 @@ func (c checker) machine(was, is, next *argonv1.Machine) error {
 		checkReport(is.GetStatus(), maxStatus), checkReport(is.GetInstanceOf().GetResult(), maxPart),
 	)
 }
-
-func isMachineVersion(v string) bool { return record.MachineVersion("pc-q35-"+v) != "" }
 
 // migration validates an update that advances or ends a live migration. The controller must have
 // ordered that migration.

@@ -71,13 +71,13 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	}
 	if d.NoEmulation {
 		must = append(must, condition{
-			func(c *candidate) bool { return !d.Emulated && (c.kvm && d.native(c) || d.usesXen(c)) },
+			func(c *candidate) bool { return !d.Emulated && d.accelerated(c) },
 			errors.New("no available server can run the machine without emulation, which a cluster admin has not allowed for its project"),
 		})
 	}
 	if d.KeepsAcceleration {
 		must = append(must, condition{
-			func(c *candidate) bool { return c.kvm && d.native(c) || d.usesXen(c) },
+			d.accelerated,
 			fmt.Errorf("no available server has hardware acceleration, and %w", ErrWasAccelerated),
 		})
 	}
@@ -126,6 +126,9 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	}
 	return append(must, dedicatedConditions(st, d.Dedicated)...), only, nil
 }
+
+// accelerated reports whether a server can run the machine without emulation.
+func (d *Demand) accelerated(c *candidate) bool { return c.kvm && d.native(c) || d.usesXen(c) }
 
 // refusal is the key under which a failure to place a workload is cached. It is used only for a
 // Demand that specifies nothing but resources and the kind of workload. If such a Demand fits on no

@@ -56,7 +56,7 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	if page := spec.GetHugePageBytes(); page != 0 {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_HUGE_PAGES, humanize.IBytes(spec.GetMemoryBytes()) + " in huge pages of " + humanize.IBytes(page)})
 	}
-	if spec.GetModel().GetCpuType() == record.NestedCPUType {
+	if record.WantsNesting(spec.GetModel()) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_NESTED_VIRTUALIZATION, "nested virtualization"})
 	}
 	if !canVirtualize(st, spec) {

@@ -22,7 +22,7 @@ func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
 		LocalTime: resolved.GetClock() == local, SecureBoot: SecureBoot(m), Plain: Plain(m), FloppyDrive: h.GetFloppyDrive(),
 	}
 	g.CDDrive = h.GetCdDrive() || g.Plain // guests with virtio drivers get a CD drive on demand, at their next start
-	g.Nested = m.GetCpuType() == record.NestedCPUType
+	g.Nested = record.WantsNesting(m)
 	if h.GetRevision() > 0 {
 		g.Watchdog, g.Balloon, g.HyperV = resolved.GetWatchdog() != noWatchdog, !g.Plain, resolved.GetHyperV() == hyperV
 	}

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -56,6 +57,8 @@ type Hypervisor struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
+	// probed is the result of the last probe that queried QEMU's support.
+	probed atomic.Pointer[hypervisor.Probe]
 }
 
 // New returns a Hypervisor.

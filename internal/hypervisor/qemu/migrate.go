@@ -80,7 +80,7 @@ func (m *migration) finished() bool {
 	return false
 }
 
-// aborted reports whether a migration has begun, and has ended without success.
+// aborted reports whether a migration was started and then failed or was canceled.
 func (m *migration) aborted() bool { return m.finished() && m.Status != "" && m.Status != "completed" }
 
 func (m *migration) failure() error {

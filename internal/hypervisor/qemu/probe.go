@@ -52,7 +52,11 @@ func (h *Hypervisor) Probe(ctx context.Context) (hypervisor.Probe, error) {
 	if host.Architecture() != record.X86 {
 		return p, nil
 	}
-	if p.QEMU, err = h.querySupport(ctx, path, p.Acceleration); err != nil && ctx.Err() == nil {
+	if last := h.probed.Load(); last != nil && last.Version == p.Version && last.Acceleration == p.Acceleration {
+		p.QEMU = last.QEMU
+	} else if p.QEMU, err = h.querySupport(ctx, path, p.Acceleration); err == nil {
+		h.probed.Store(&p)
+	} else if ctx.Err() == nil {
 		h.opts.Log.Warn("guests get neither optional CPU features nor a pinned machine type", "err", err)
 	}
 	return p, ctx.Err()
@@ -212,13 +216,19 @@ func hostKernel(worldReadable bool) string {
 	return ""
 }
 
+// probeCommand returns a command that does not outlive this process.
+func probeCommand(ctx context.Context, cred *syscall.Credential, path string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, path, args...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Credential: cred}
+	return cmd
+}
+
 // run runs QEMU until it exits, ctx is done, or its output contains the string given in the until
 // argument. QEMU inherits the given files as descriptors 3 and up.
 func run(ctx context.Context, cred *syscall.Credential, path string, args []string, until string, files ...*os.File) ([]byte, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, path, args...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Credential: cred}
+	cmd := probeCommand(ctx, cred, path, args...)
 	out := &outputWatcher{until: []byte(until), seen: cancel}
 	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = out, out, files
 	err := cmd.Run()

@@ -6,10 +6,8 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os/exec"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -37,9 +35,8 @@ const supportQueries = `{"execute": "qmp_capabilities"}
 func (h *Hypervisor) querySupport(ctx context.Context, path string, a hypervisor.Acceleration) (*argonv1.QemuSupport, error) {
 	ctx, cancel := context.WithTimeout(ctx, supportTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, path,
+	cmd := probeCommand(ctx, h.opts.Credential, path,
 		"-nodefaults", "-no-user-config", "-display", "none", "-machine", "none", "-accel", string(a), "-qmp", "stdio")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Credential: h.opts.Credential}
 	var log bytes.Buffer
 	cmd.Stdin, cmd.Stderr = strings.NewReader(supportQueries), &log
 	out, err := cmd.Output()

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 const (
@@ -34,6 +35,7 @@ func Convert(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMach
 	if len(disks) > maxDevices || len(m.Spec.GetNetworks()) > maxDevices {
 		return nil, errTooManyDevices
 	}
+	hardware.InheritUUID(m.Spec, m.UUID)
 	res := &argonv1.ConvertMachineDefinitionResponse{Spec: m.Spec, Disks: disks}
 	for _, note := range m.Notes[:min(len(m.Notes), maxDevices)] {
 		res.Notes = append(res.Notes, strings.ToValidUTF8(note, "?"))

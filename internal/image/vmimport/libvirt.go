@@ -105,10 +105,10 @@ func (m *Machine) readDomain(text []byte) ([]element, error) {
 	if len(devices.all("filesystem")) > 0 {
 		m.note("shared folders are not imported")
 	}
+	h.uuid = domain.first("uuid").Text
 	if domain.attr("type") == "xen" {
 		return disks, m.applyXen(h, cmp.Or(map[string]string{"hvm": "hvm", "xenpvh": "pvh"}[os.first("type").Text], "pv"))
 	}
-	h.uuid = domain.first("uuid").Text
 	m.applyConfig(h)
 	return disks, m.applyArchitecture(os.first("type").attr("arch"))
 }

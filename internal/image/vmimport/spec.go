@@ -26,8 +26,8 @@ func (m *Machine) applyConfig(h sourceConfig) {
 	const mib = 1 << 20
 	m.Spec = &argonv1.MachineSpec{
 		Cpus: uint32(min(h.cpus, math.MaxUint32)), MemoryBytes: (h.memoryBytes + mib - 1) / mib * mib, Firmware: argonv1.Firmware_FIRMWARE_BIOS,
-		SystemUuid: hypervisor.ParseUUID(strings.TrimSpace(h.uuid)),
 	}
+	m.UUID = hypervisor.ParseUUID(strings.TrimSpace(h.uuid))
 	if h.SecureBoot = h.SecureBoot && h.uefi; h.uefi {
 		m.Spec.Firmware = argonv1.Firmware_FIRMWARE_UEFI
 		m.note("UEFI boot entries are not imported")
@@ -64,7 +64,6 @@ func (m *Machine) applyArchitecture(name string) error {
 		return fmt.Errorf("unsupported CPU architecture %.30q", name)
 	default:
 		m.Spec.Model, m.Spec.Firmware = &argonv1.Model{Architecture: a}, argonv1.Firmware_FIRMWARE_UNSPECIFIED
-		m.Spec.SystemUuid = ""
 		m.note("the machine gets the fixed hardware of %s machines instead", record.FormatEnum(a))
 	}
 	return nil

@@ -46,7 +46,7 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 		d.NoEmulation = lacks(st, m, argonv1.HostAccess_HOST_ACCESS_EMULATION)
 		d.Emulated = m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG
 		d.KeepsAcceleration, d.MachineVersion = hardware.KeepsAcceleration(m), m.GetMachineVersion()
-		d.Nested = m.GetSpec().GetModel().GetCpuType() == record.NestedCPUType
+		d.Nested = record.WantsNesting(m.GetSpec().GetModel())
 		d.NoXen = m.GetSpec().GetDirectBoot() != nil && lacks(st, m, argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS)
 	}
 	if hardware.HasDedicated(m.GetSpec()) {
@@ -194,7 +194,7 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 		return errors.New("the machine has a TPM, which the server does not support: install swtpm there")
 	case processor != nil:
 		return processor
-	case m.GetSpec().GetModel().GetCpuType() == record.NestedCPUType && !record.SupportsNesting(s):
+	case record.WantsNesting(m.GetSpec().GetModel()) && !record.SupportsNesting(s):
 		return errors.New("the machine uses nested virtualization, which the server does not support")
 	case machineType != nil:
 		return machineType
