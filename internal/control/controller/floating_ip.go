@@ -7,10 +7,11 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // This file ends the pending releases of floating IPs that their servers cannot acknowledge
-// (docs/decisions/0085).
+// (docs/decisions/0085), and unassigns the floating IPs of deleted instances.
 
 // floatingIPs plans the floating IPs that are changing servers or being removed. They are few, so
 // every plan covers them. st must not include this plan's actions, because a failover that is only
@@ -41,4 +42,16 @@ func (p *Planner) fenced(st *catalog.State, r *argonv1.FloatingIPRelease) bool {
 	_, unknown := st.Damaged[catalog.Ref{Kind: catalog.KindMachine, ID: r.GetMachineId()}]
 	mayRun := unknown || on.GetServerId() == id || on.GetFormerServerId() == id
 	return (!mayRun || !st.Servers.Has(id)) && p.lost(id)
+}
+
+// unassignFloatingIPs extends the action that deletes m. The API refuses to remove the target of a floating IP,
+// but an instance also goes when its server leaves or its job runs again. The floating IP keeps its address.
+func unassignFloatingIPs(st *catalog.State, m *argonv1.Machine, deletion *Action) {
+	for a := range st.FloatingIPsOf(m.GetMeta().GetId()) {
+		next := proto.CloneOf(a)
+		next.Spec.To.MachineId = ""
+		message := "floating IP " + a.GetMeta().GetName() + " has no target now: assign it to another machine"
+		e := record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "floating-ip-unassigned", message)
+		deletion.Put, deletion.Events = append(deletion.Put, next), append(deletion.Events, e)
+	}
 }

@@ -52,3 +52,16 @@ func TestPendingRelease(t *testing.T) {
 		}
 	}
 }
+
+func TestDeletedMachineLeavesItsFloatingIP(t *testing.T) {
+	f := newFixture("a")
+	f.machine("m", "", argonv1.DesiredState_DESIRED_STATE_REMOVED, argonv1.MachineState_MACHINE_STATE_STOPPED)
+	f.FloatingIPs.Put("site", &argonv1.FloatingIP{
+		Meta: meta("site"), Spec: &argonv1.FloatingIPSpec{To: &argonv1.FloatingIPTarget{MachineId: "m"}},
+	})
+	deletion := f.plan(0)[0]
+	if len(deletion.Delete) != 1 || len(deletion.Put) != 1 ||
+		deletion.Put[0].(*argonv1.FloatingIP).GetSpec().GetTo().GetMachineId() != "" {
+		t.Errorf("action = %+v, want it to delete the machine and to unassign the floating IP", deletion)
+	}
+}

@@ -82,12 +82,14 @@ func asWorkload(m *argonv1.Machine) workload.Workload {
 
 func (p *Planner) removeMachine(m *argonv1.Machine) {
 	p.ledger.DeleteMachine(m)
-	p.act(Action{
+	a := Action{
 		Why:    fmt.Sprintf("%s %s removed", record.Noun(m), m.GetMeta().GetName()),
 		Put:    rulesOutliving(p.st, m),
 		Delete: []proto.Message{m},
 		Events: []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-removed", "removed")},
-	})
+	}
+	unassignFloatingIPs(p.st, m, &a)
+	p.act(a)
 }
 
 // unplace unassigns a stopped machine from its server. The memory that was reserved for the machine

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/tenancy"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
@@ -148,8 +149,8 @@ func planTarget(st *catalog.State, a *argonv1.FloatingIP, asked *argonv1.Floatin
 		return nil, ops.NotFound("machine", to.GetMachineId())
 	}
 	name := m.GetMeta().GetName()
-	if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
-		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s: machine %s is being removed", is, name)
+	if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED || apps.IsSurplus(st, m) {
+		return nil, ops.Errorf(ops.ReasonBeingRemoved, "%s: %s %s is being removed", is, record.Noun(m), name)
 	}
 	if why := unreachable(st, a, m); why != "" {
 		return nil, ops.Errorf(ops.ReasonUnsuitable, "%s: %s", is, why)

@@ -85,6 +85,13 @@ func Slots(st *catalog.State, g *argonv1.App) []Slot {
 	return list
 }
 
+// IsSurplus reports whether m is an instance that its app no longer needs, or needs only during an update.
+func IsSurplus(st *catalog.State, m *argonv1.Machine) bool {
+	g := st.Apps.Get(m.GetInstanceOf().GetAppId())
+	fills := func(s Slot) bool { return s.Number == m.GetInstanceOf().GetNumber() }
+	return g != nil && (g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED || !slices.ContainsFunc(Slots(st, g), fills))
+}
+
 // hasVolumeElsewhere reports whether the instance with this number needs a volume that is local to
 // another server. Only per-instance volumes count: any other volume would rule out every number.
 func hasVolumeElsewhere(st *catalog.State, g *argonv1.App, number uint32, serverID string) bool {

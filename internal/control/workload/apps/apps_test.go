@@ -225,3 +225,18 @@ func TestSchedule(t *testing.T) {
 		}
 	}
 }
+
+func TestIsSurplus(t *testing.T) {
+	second := parse[argonv1.Machine](t, `instance_of {app_id: "g" number: 2}`)
+	for fields, want := range map[string]bool{
+		`spec {instances: 2}`:                                false,
+		`spec {instances: 1}`:                                true,
+		`spec {instances: 2} desired: DESIRED_STATE_REMOVED`: true,
+	} {
+		st := testState(t)
+		st.Apps.Put("g", parse[argonv1.App](t, `meta {id: "g"} `+fields))
+		if got := IsSurplus(st, second); got != want || IsSurplus(st, &argonv1.Machine{}) {
+			t.Errorf("%s: got %t for the second instance, want %t, and false for a machine", fields, got, want)
+		}
+	}
+}
