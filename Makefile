@@ -55,6 +55,7 @@ build: within ## Build bin/argon
 within: ## Build the helper binaries embedded in argon
 	$(GO) build -ldflags '-s -w' -o internal/app/container/helpers/ ./cmd/shim ./cmd/setup
 	$(GO) build -ldflags '-s -w' -o internal/image/bootdisk/program ./cmd/guestinit
+	$(GO) build -ldflags '-s -w' -o internal/cli/burnin/program ./cmd/probe
 
 $(WEB_MODULES): web/package-lock.json
 	@command -v npm >/dev/null || { echo "web: install Node.js 20.19 or later, with npm" >&2; exit 1; }
@@ -85,8 +86,9 @@ deb-%: build cross-%
 
 # cross-ARCH builds build/ARCH/argon. An overlay replaces the embedded helpers, which are for this host.
 cross-%: within
-	GOARCH=$* $(GO) build -ldflags '-s -w' -o build/$*/ ./cmd/shim ./cmd/setup ./cmd/guestinit
-	@printf '{"Replace": {"%s": "%s", "%s": "%s", "%s": "%s"}}' internal/image/bootdisk/program build/$*/guestinit \
+	GOARCH=$* $(GO) build -ldflags '-s -w' -o build/$*/ ./cmd/shim ./cmd/setup ./cmd/guestinit ./cmd/probe
+	@printf '{"Replace": {"%s": "%s", "%s": "%s", "%s": "%s", "%s": "%s"}}' \
+		internal/image/bootdisk/program build/$*/guestinit internal/cli/burnin/program build/$*/probe \
 		$(foreach h,shim setup,internal/app/container/helpers/$h build/$*/$h) >build/$*/overlay.json
 	GOARCH=$* $(GO) build -overlay build/$*/overlay.json -tags within -ldflags '$(LDFLAGS)' -o build/$*/argon ./cmd/argon
 
@@ -265,4 +267,4 @@ proto-check: ## Lint the API, and check for breaking changes and stale generated
 
 .PHONY: clean
 clean: ## Remove build outputs
-	rm -rf bin build internal/app/container/helpers/{shim,setup} internal/image/bootdisk/program
+	rm -rf bin build internal/app/container/helpers/{shim,setup} internal/{image/bootdisk,cli/burnin}/program

@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 version=$1 arch=$2 file=bin/argon_$2.deb
-qemu=qemu-system-x86
+qemu='qemu-system-x86, ovmf'
 [[ $arch != arm64 ]] || qemu='qemu-system-arm, qemu-efi-aarch64'
 case $version in
 v[0-9]*) version=${version#v} ;;
@@ -37,8 +37,8 @@ cat >"$root/DEBIAN/control" <<-CONTROL
 	Section: admin
 	Priority: optional
 	Depends: iproute2
-	Recommends: $qemu, qemu-utils, runc, catatonit, e2fsprogs, xfsprogs, grub-common
-	Suggests: nfs-ganesha-vfs, ovmf, smartmontools, swtpm
+	Recommends: $qemu, qemu-utils, runc, catatonit, e2fsprogs, xfsprogs, grub-common, smartmontools, swtpm
+	Suggests: nfs-ganesha-vfs
 	Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
 	Description: makes a set of Linux servers one machine
 	 Their disks form one replicated store, and virtual machines run on any server

@@ -7,7 +7,7 @@
 # installed. Without root, the script prints the install command and fails.
 set -euo pipefail
 
-missing=()
+missing=() described=()
 for pair in "$@"; do
 	proof=${pair%%=*}
 	if [[ $proof == /* ]]; then
@@ -16,15 +16,17 @@ for pair in "$@"; do
 		continue
 	fi
 	missing+=("${pair#*=}")
+	described+=("$proof (Debian: ${pair#*=})")
 done
 [[ ${#missing[@]} -eq 0 ]] && exit 0
 
-if [[ $(id -u) -ne 0 ]]; then
-	echo "need: these Debian packages are missing: install them with: sudo apt-get install ${missing[*]}" >&2
+if ! command -v apt-get >/dev/null; then
+	echo "need: install the packages of your distribution that provide these programs and files:" >&2
+	printf '  %s\n' "${described[@]}" >&2
 	exit 1
 fi
-if ! command -v apt-get >/dev/null; then
-	echo "need: these Debian packages are missing, and there is no apt-get: install what holds the same: ${missing[*]}" >&2
+if [[ $(id -u) -ne 0 ]]; then
+	echo "need: these Debian packages are missing: install them with: sudo apt-get install ${missing[*]}" >&2
 	exit 1
 fi
 echo "need: installing missing Debian packages: ${missing[*]}" >&2

@@ -45,6 +45,7 @@ func (p paths) apps() string         { return filepath.Join(p.dir, "apps") }
 func (p paths) nics() string         { return filepath.Join(p.dir, "nics.json") }
 func (p paths) history() string      { return filepath.Join(p.dir, "usage-history") }
 func (p paths) leftovers() string    { return filepath.Join(p.dir, "leftovers") }
+func (p paths) lockFile() string     { return filepath.Join(p.dir, "lock") }
 func (p paths) wireguardKey() string { return filepath.Join(p.dir, "wireguard.key") }
 
 func (p paths) guestDirs() guestfiles.Dirs { return guestfiles.Dirs{Dir: p.dir, RunDir: p.runDir} }
@@ -75,7 +76,7 @@ var errInUse = errors.New("another server is using the directory")
 // lock prevents a second server from using the directory. The lock is released when the file is
 // closed or the process exits.
 func (p paths) lock() (*os.File, error) {
-	f, err := os.OpenFile(filepath.Join(p.dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(p.lockFile(), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open the lock file of the server directory: %w", err)
 	}

@@ -116,7 +116,8 @@ func TestGuide(t *testing.T) {
 	for _, s := range steps {
 		g.follow(s)
 	}
-	g.checkFailover()
+	survivor := g.checkFailover()
+	checkUninstall(t, survivor)
 }
 
 // installOffline installs Argon on a simulated host that is powered off. The installation must add
@@ -161,7 +162,7 @@ func packageInstalls(t *testing.T, base string, builder *host) {
 	if _, said := h.sh("argon server install --witness"); !strings.Contains(said, "installed as a package") || h.has(install.BinaryPath) {
 		t.Errorf("server install with the package installed: %q", said)
 	}
-	h.sh("apt-get purge -y argon")
+	h.sh("argon server uninstall --yes")
 	for _, f := range []string{"/usr/bin/argon", "/etc/systemd/system/multi-user.target.wants/argon.service"} {
 		if h.has(f) {
 			t.Errorf("%s remains after the package is purged", f)
@@ -219,8 +220,8 @@ func (g *guideRunner) checkRejectsWrongPin(h *host) {
 }
 
 // checkFailover checks the guide's promise: the cluster tolerates the loss of any one server, and
-// the machine then runs on another.
-func (g *guideRunner) checkFailover() {
+// the machine then runs on another. It returns that server.
+func (g *guideRunner) checkFailover() *host {
 	g.t.Helper()
 	ask := g.hosts["w"]
 	eventually(g.t, "the cluster can tolerate the loss of a server", func() bool {
@@ -233,13 +234,35 @@ func (g *guideRunner) checkFailover() {
 		return err == nil && strings.Count(out, " alive ") == 3
 	})
 	out, _ := ask.sh("argon machine ls")
-	home := "s1"
+	home, other := "s1", "s2"
 	if strings.Contains(out, " s2 ") {
-		home = "s2"
+		home, other = other, home
 	}
 	g.hosts[home].powerOff()
 	eventually(g.t, "the machine runs on the other server", func() bool {
 		out, _, err := ask.try("argon machine show web")
 		return err == nil && regexp.MustCompile(`(?m)^state +running`).MatchString(out) && !regexp.MustCompile(`(?m)^server +`+home+`$`).MatchString(out)
 	})
+	return g.hosts[other]
+}
+
+// checkUninstall uninstalls a server that runs a machine. The server must still be a member of its cluster when it
+// is installed again, unless its data was deleted.
+func checkUninstall(t *testing.T, h *host) {
+	t.Helper()
+	h.sh("cp " + install.BinaryPath + " kept && argon server uninstall --yes")
+	for _, f := range install.Files {
+		if h.has(f) {
+			t.Errorf("%s remains", f)
+		}
+	}
+	if out, _, _ := h.try("pgrep -a 'argon|qemu'"); out != "" {
+		t.Errorf("processes remain:\n%s", out)
+	}
+	if out, _ := h.sh("./kept server install"); !strings.Contains(out, "is a member of a cluster") {
+		t.Errorf("second installation: %s", out)
+	}
+	if h.sh("argon server uninstall --delete-data --yes"); h.has("/var/lib/argon") {
+		t.Error("the data directory remains")
+	}
 }

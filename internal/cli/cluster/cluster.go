@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/balance"
+	"github.com/argon-cluster/argon/internal/cli/burnin"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/output"
@@ -73,7 +74,7 @@ network for machines. Other servers can then join.`,
 func NewCommand(sess *session.Session) *cobra.Command {
 	return command.Group("cluster", "Manage cluster settings, backups and recovery", "  argon cluster show\n  argon cluster set --scrub-interval 24h",
 		showCommand(sess), setCommand(sess), haCommand(sess), rotateCommand(sess), backupCommand(sess), restoreCommand(sess),
-		recoverCommand(sess), rejoinCommand(sess), shutdownCommand(sess), checkCommand(sess))
+		recoverCommand(sess), rejoinCommand(sess), shutdownCommand(sess), checkCommand(sess), burnin.NewCommand(sess))
 }
 
 func showCommand(sess *session.Session) *cobra.Command {

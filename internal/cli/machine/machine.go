@@ -287,7 +287,7 @@ is powered off after its stop timeout, or immediately with --force.`,
 		if _, err := c.Machines.StopMachine(ctx, &argonv1.StopMachineRequest{Name: args[0], Force: force}); err != nil {
 			return err
 		}
-		return waitAndPrint(ctx, sess, c, args[0], wait, untilStopped(), *f)
+		return waitAndPrint(ctx, sess, c, args[0], wait, UntilStopped(), *f)
 	})
 	return cmd
 }

@@ -103,6 +103,15 @@ func targetFit(t *argonv1.MigrationTarget) output.Cell {
 	}
 }
 
+// Migrate live-migrates a machine to a server, waits for the result, and returns a summary with the downtime.
+func Migrate(ctx context.Context, c *client.Client, name, to string) (summary string, err error) {
+	v, err := requestMigration(ctx, c, &argonv1.MigrateMachineRequest{ToServer: to}, name, false)
+	if err == nil {
+		v, err = awaitMigration(ctx, c, v, false, func(string) {})
+	}
+	return lastMigration(v.GetMachine()), err
+}
+
 // requestMigration starts a migration, or cancels the one in progress.
 func requestMigration(ctx context.Context, c *client.Client, req *argonv1.MigrateMachineRequest, name string, cancel bool) (*argonv1.MachineView, error) {
 	if cancel {

@@ -38,7 +38,8 @@ func untilRestarted(placement uint64) waitGoal {
 	return waitGoal{restarted, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }
 
-func untilStopped() waitGoal { return waitGoal{isStopped, argonv1.DesiredState_DESIRED_STATE_STOPPED} }
+// UntilStopped is the goal of a stop.
+func UntilStopped() waitGoal { return waitGoal{isStopped, argonv1.DesiredState_DESIRED_STATE_STOPPED} }
 
 func isStopped(m *argonv1.Machine) bool {
 	return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED

@@ -99,7 +99,7 @@ func TestWaitForMachine(t *testing.T) {
 			{0, is(starting, "")},
 			{1, is(stopping, "frame 0 is damaged", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 0))},
 		}, "desired state changed to stopped: frame 0 is damaged"},
-		{"slow stop", cliflag.Wait{}, untilStopped(), []look{
+		{"slow stop", cliflag.Wait{}, UntilStopped(), []look{
 			{0, is(stopping, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
 			{599, is(stopping, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
 			{601, is(argonv1.MachineState_MACHINE_STATE_STOPPED, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},

@@ -30,7 +30,7 @@ type installFlags struct {
 	init                               bool
 	join, token                        string
 	cluster, name, zone, address, data string
-	witness                            bool
+	witness, minimal                   bool
 	completion, ceph, hypervisor       string
 	emulators                          []string
 	// packages are the Debian packages of the emulators.
@@ -64,6 +64,7 @@ the executable from the cluster.`,
 	flags.StringVar(&n.ceph, "ceph", "", "also install Ceph's packages for this `ROLE`: client (use Ceph stores) or server (also run Ceph's daemons)")
 	flags.StringVar(&n.hypervisor, "hypervisor", "qemu", "hypervisor to install: qemu, or xen, which takes effect after a reboot")
 	flags.StringSliceVar(&n.emulators, "emulator", nil, "also install QEMU and the firmware for machines of these `ARCHITECTURES`, such as aarch64,s390x")
+	flags.BoolVar(&n.minimal, "minimal", false, "do not install the packages for UEFI, TPM, disk health and file restore")
 	completion.Words(cmd, "hypervisor", "qemu", "xen")
 	completion.Words(cmd, "emulator", cliflag.Architectures()...)
 	AddJoinFlags(cmd, &n.name, &n.zone, &n.address, &n.data, &n.witness)
@@ -126,7 +127,7 @@ func installServer(ctx context.Context, sess *session.Session, n *installFlags) 
 		}
 	}
 	started, err := install.Run(ctx, install.Options{
-		Witness: n.witness, CephClient: n.ceph != "", CephServer: n.ceph == "server",
+		Witness: n.witness, Minimal: n.minimal, CephClient: n.ceph != "", CephServer: n.ceph == "server",
 		Xen: n.hypervisor == "xen", Emulators: n.packages, Completion: n.completion, Output: sess.Err,
 		Progress: func(line string) { fmt.Fprintln(sess.Err, line) },
 	})

@@ -15,7 +15,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
   argon server install --init                     # run it under systemd
   argon server ls`,
 		installCommand(sess), listCommand(sess), showCommand(sess), drainCommand(sess), activateCommand(sess), setCommand(sess), meetCommand(sess),
-		confirmOffCommand(sess), removeCommand(sess))
+		confirmOffCommand(sess), removeCommand(sess), uninstallCommand(sess))
 	cmd.Long = `Runs this host's server until it is interrupted. A new server waits for
 "argon init" or "argon join". It runs as two processes: the supervisor, which
 fences the local machines when the server is cut off, and the daemon, which does

@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 )
@@ -35,12 +36,14 @@ const (
 	unitFile       = "/etc/systemd/system/argon.service"
 	sysctlFile     = "/etc/sysctl.d/60-argon.conf"
 	completionFile = "/usr/local/share/bash-completion/completions/argon"
+	// systemdRunning exists if systemd is the running init system; see sd_booted(3).
+	systemdRunning = "/run/systemd/system"
 )
 
 // Architectures maps each supported GOARCH to its uname machine name.
 var Architectures = map[string]string{"amd64": "x86_64", "arm64": "aarch64"}
 
-// Files lists every path that Run creates, directly or through systemd.
+// Files lists every path that Run creates, directly or through systemd. The executable is first.
 var Files = []string{BinaryPath, unitFile, sysctlFile, completionFile, "/etc/systemd/system/multi-user.target.wants/argon.service"}
 
 // packagedUnits lists the paths at which the Debian package installs the unit. If one exists, the
@@ -62,6 +65,10 @@ var (
 		{"mkfs.xfs", "xfsprogs"},
 		{"ganesha.nfsd", ganeshaPackage},
 	}
+	// optionalDependencies provide a TPM, disk health, and the restore of files from file systems that only GRUB reads.
+	optionalDependencies = []Dependency{{"swtpm", "swtpm"}, {"smartctl", "smartmontools"}, {"grub-fstest", "grub-common"}}
+	// uefiDependencies is for x86-64 hosts. Machines of other architectures cannot boot without their firmware.
+	uefiDependencies       = []Dependency{{"/usr/share/OVMF/OVMF_CODE*.fd", "ovmf"}}
 	cephClientDependencies = []Dependency{
 		{"rbd", "ceph-common"},
 		{"ceph-fuse", "ceph-fuse"},
@@ -79,6 +86,8 @@ type Options struct {
 	// Witness indicates that the server runs no machines or apps, and so needs neither QEMU nor
 	// runc.
 	Witness bool
+	// Minimal omits the packages for UEFI, TPM, disk health and file restore.
+	Minimal bool
 	// CephClient adds the packages for volumes and shares in Ceph, and CephServer adds Ceph's daemons.
 	CephClient, CephServer bool
 	// Emulators lists the QEMU executables and firmware to install, including those for the host's
@@ -138,33 +147,63 @@ func (o Options) installed(d Dependency) bool {
 	return err == nil
 }
 
-// installDependencies installs any missing executables that the server needs.
-func (o Options) installDependencies(ctx context.Context) error {
-	needs := baseDependencies
+func (o Options) exists(path string) bool {
+	_, err := os.Stat(o.root + path)
+	return err == nil
+}
+
+// packaged reports whether Argon's Debian package is installed.
+func (o Options) packaged() bool { return slices.ContainsFunc(packagedUnits, o.exists) }
+
+// dependencies returns the files that the server needs.
+func (o Options) dependencies() (required, optional []Dependency) {
+	required = baseDependencies
 	if !o.Witness {
-		needs = slices.Concat(needs, o.Emulators, workloadDependencies)
+		required = slices.Concat(required, o.Emulators, workloadDependencies)
 	}
 	if o.Xen {
-		needs = slices.Concat(needs, xenDependencies)
+		required = slices.Concat(required, xenDependencies)
 	}
 	if o.CephClient {
-		needs = slices.Concat(needs, cephClientDependencies)
+		required = slices.Concat(required, cephClientDependencies)
 	}
 	if o.CephServer {
-		needs = slices.Concat(needs, cephServerDependencies)
+		required = slices.Concat(required, cephServerDependencies)
 	}
-	var missing []string
+	switch {
+	case o.Witness || o.Minimal:
+		return required, nil
+	case runtime.GOARCH == "amd64":
+		return required, slices.Concat(uefiDependencies, optionalDependencies)
+	}
+	return required, optionalDependencies
+}
+
+// missing returns the packages of the dependencies that the host lacks.
+func (o Options) missing(needs []Dependency) (packages []string) {
 	for _, n := range needs {
-		if !o.installed(n) && !slices.Contains(missing, n.Package) {
-			missing = append(missing, n.Package)
+		if !o.installed(n) && !slices.Contains(packages, n.Package) {
+			packages = append(packages, n.Package)
 		}
 	}
+	return packages
+}
+
+// installDependencies installs any missing executables that the server needs.
+func (o Options) installDependencies(ctx context.Context) error {
+	required, optional := o.dependencies()
+	missing := o.missing(slices.Concat(required, optional))
 	if len(missing) == 0 {
 		return nil
 	}
 	list := strings.Join(missing, " ")
 	if _, err := exec.LookPath("apt-get"); err != nil {
-		return fmt.Errorf("install: apt-get not found; install the equivalents of these Debian packages: %s", list)
+		advice := "apt-get not found; install the equivalents of these Debian packages: " + list
+		if len(o.missing(required)) > 0 {
+			return errors.New("install: " + advice)
+		}
+		o.Progress("for optional features: " + advice) // Other distributions use other paths, so they may be installed.
+		return nil
 	}
 	unneeded := []string{"nfs-ganesha.service"}
 	if !o.installed(Dependency{File: "rpcbind"}) {
@@ -190,11 +229,9 @@ func (o Options) installDependencies(ctx context.Context) error {
 
 // putFiles writes the binary, unit and configuration files, unless a package has installed them.
 func (o Options) putFiles(ctx context.Context) (changed bool, err error) {
-	for _, unit := range packagedUnits {
-		if _, err := os.Stat(o.root + unit); err == nil {
-			o.Progress("argon is installed as a package; keeping its binary and unit")
-			return false, nil
-		}
+	if o.packaged() {
+		o.Progress("argon is installed as a package; keeping its binary and unit")
+		return false, nil
 	}
 	program, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
@@ -245,7 +282,7 @@ func put(path string, content []byte, mode os.FileMode) (wrote bool, err error) 
 // start enables and starts the service. A running server hands over to the new binary while its
 // machines keep running.
 func (o Options) start(ctx context.Context, changed bool) (started bool, err error) {
-	if _, err := os.Stat(o.root + "/run/systemd/system"); err != nil {
+	if !o.exists(systemdRunning) {
 		if err := o.systemctl(ctx, "enable", "argon"); err != nil {
 			return false, err
 		}
@@ -277,7 +314,7 @@ func (o Options) start(ctx context.Context, changed bool) (started bool, err err
 
 func (o Options) systemctl(ctx context.Context, args ...string) error {
 	if err := o.run(exec.CommandContext(ctx, "systemctl", args...)); err != nil {
-		return fmt.Errorf("install: systemctl %s: %w", strings.Join(args, " "), err)
+		return fmt.Errorf("systemctl %s: %w", strings.Join(args, " "), err)
 	}
 	return nil
 }

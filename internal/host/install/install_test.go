@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -70,15 +71,20 @@ func TestRunIsIdempotent(t *testing.T) {
 
 func TestRunInstallsMissingPackages(t *testing.T) {
 	const apt, enable = "apt-get update\napt-get install --yes --no-install-recommends ", "systemctl enable argon\n"
+	packages := "qemu-system-x86 runc catatonit e2fsprogs xfsprogs nfs-ganesha-vfs ovmf swtpm smartmontools grub-common"
+	if runtime.GOARCH != "amd64" {
+		packages = strings.Replace(packages, " ovmf", "", 1)
+	}
 	for _, c := range []struct {
 		name, has  string
 		witness    bool
 		calls, err string
 	}{
-		{"server", "systemctl apt-get ip qemu-img", false, apt + "qemu-system-x86 runc catatonit e2fsprogs xfsprogs nfs-ganesha-vfs\nsystemctl disable --now nfs-ganesha.service rpcbind.socket rpcbind.service\n" + enable, ""},
-		{"rpcbind is in use", "systemctl apt-get ip qemu-img rpcbind", false, apt + "qemu-system-x86 runc catatonit e2fsprogs xfsprogs nfs-ganesha-vfs\nsystemctl disable --now nfs-ganesha.service\n" + enable, ""},
+		{"server", "systemctl apt-get ip qemu-img", false, apt + packages + "\nsystemctl disable --now nfs-ganesha.service rpcbind.socket rpcbind.service\n" + enable, ""},
+		{"rpcbind is in use", "systemctl apt-get ip qemu-img rpcbind", false, apt + packages + "\nsystemctl disable --now nfs-ganesha.service\n" + enable, ""},
 		{"witness", "systemctl apt-get", true, apt + "iproute2\n" + enable, ""},
 		{"no apt-get", "systemctl", true, "", "iproute2"},
+		{"only optional programs are missing, no apt-get", "systemctl ip qemu-system-x86_64 " + workloadPrograms, false, enable, ""},
 		{"no systemd", "apt-get", true, "", "no systemd"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -111,5 +117,39 @@ func TestInstallsMissingCephPackages(t *testing.T) {
 	const want = "installing ceph-fuse nfs-ganesha-ceph ceph-mgr ceph-osd ceph-mds"
 	if err := o.installDependencies(t.Context()); err != nil || got != want {
 		t.Errorf("got %q, %v; want %q", got, err, want)
+	}
+}
+
+const workloadPrograms = "qemu-img runc catatonit mkfs.ext4 mkfs.xfs ganesha.nfsd"
+
+func TestMinimalInstallsNoOptionalPackages(t *testing.T) {
+	h := newHost(t, strings.Fields("apt-get ip "+workloadPrograms)...)
+	o := Options{Minimal: true, Progress: func(line string) { t.Error(line) }, root: h.root}
+	if err := o.installDependencies(t.Context()); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestUninstall(t *testing.T) {
+	h := newHost(t, "systemctl", "ip", "update-grub")
+	h.write(systemdRunning+"/booted", "")
+	h.write(xenGrubFile, "")
+	if _, _, err := h.install(true); err != nil {
+		t.Fatal(err)
+	}
+	o, refusal := Options{Progress: func(string) {}, root: h.root}, errors.New("refused")
+	if err := Uninstall(t.Context(), o, func() error { return refusal }); !errors.Is(err, refusal) || !o.exists(BinaryPath) {
+		t.Fatalf("after a failure: %v, executable exists: %t", err, o.exists(BinaryPath))
+	}
+	h.write("/calls", "")
+	err := Uninstall(t.Context(), o, func() error { return nil })
+	const want = "systemctl stop argon\nsystemctl disable argon\nupdate-grub\nsystemctl daemon-reload\n"
+	if calls, _ := os.ReadFile(h.root + "/calls"); err != nil || string(calls) != want {
+		t.Errorf("%v, called:\n%s", err, calls)
+	}
+	for _, path := range append([]string{xenGrubFile}, Files...) {
+		if o.exists(path) {
+			t.Errorf("%s remains", path)
+		}
 	}
 }

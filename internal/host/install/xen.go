@@ -3,7 +3,6 @@ package install
 import (
 	"context"
 	"fmt"
-	"os"
 	"os/exec"
 	"os/user"
 	"strconv"
@@ -63,7 +62,7 @@ func (o Options) prepareXen(ctx context.Context) error {
 		{xenModuleFile, xenModuleText},
 		{xenUdevFile, xenUdevText},
 	} {
-		if _, err := os.Stat(o.root + f.path); err == nil {
+		if o.exists(f.path) {
 			continue
 		}
 		if _, err := put(o.root+f.path, []byte(f.text), 0o644); err != nil {

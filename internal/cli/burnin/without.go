@@ -1,0 +1,5 @@
+//go:build !within
+
+package burnin
+
+var program []byte

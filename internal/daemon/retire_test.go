@@ -1,0 +1,38 @@
+package daemon
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestRetire(t *testing.T) {
+	p := paths{dir: t.TempDir()}
+	data := filepath.Join(p.dir, "data")
+	if err := os.WriteFile(data, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	expect := func(what string, deleteData, fails, remains bool) {
+		t.Helper()
+		err := Retire(p.dir, deleteData)
+		if _, missing := os.Stat(data); (err != nil) != fails || (missing == nil) != remains {
+			t.Errorf("%s: Retire returned %v, and stat of the data returned %v", what, err, missing)
+		}
+	}
+	expect("directory of another program", true, true, true)
+	lock, err := p.lock()
+	if err != nil {
+		t.Fatal(err)
+	}
+	expect("running server", true, true, true)
+	if err := lock.Close(); err != nil {
+		t.Fatal(err)
+	}
+	expect("data is kept", false, false, true)
+	expect("data is deleted", true, false, false)
+	if _, err := os.Stat(p.dir); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the directory remains: %v", err)
+	}
+	expect("second run", true, false, false)
+}
