@@ -168,6 +168,22 @@ test-race-core: needs-ci ## Run the replication and fencing tests with the race 
 test-e2e: needs-ci $(WEB_MODULES) build $(GUEST) ## Run the end-to-end tests not covered by test or qualify
 	$(E2E) -parallel 3 -timeout 50m -tier ci | $(REPORT)
 
+.PHONY: test-platform
+test-platform: needs-test build $(GUEST) ## Run the tests that depend most on the versions of QEMU and runc
+	$(GO) test $(UNIT) -count 1 -run '^TestConformance$$' ./internal/hypervisor/qemu | $(REPORT)
+	$(E2E) -parallel 3 -timeout 20m -tier quick | $(REPORT)
+
+.PHONY: test-debian13
+test-debian13: ## Run the demo and test-platform on Debian 13 (needs root)
+	test/debian13.sh make demo test-platform
+
+# runc's seccomp support needs cgo.
+.PHONY: newest-runc
+newest-runc: ## Build the newest release of runc as build/runc/runc
+	@scripts/need.sh gcc=gcc pkg-config=pkgconf /usr/include/seccomp.h=libseccomp-dev
+	CGO_ENABLED=1 GOBIN=$(abspath build/runc) go install -tags seccomp github.com/opencontainers/runc@latest
+	build/runc/runc --version
+
 QUALIFY = $(GO) run ./test/qualify -run '$(value RUN)' -since '$(SINCE)'
 
 .PHONY: qualify

@@ -326,7 +326,7 @@ func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 			}
 			return observed, errors.Join(err, busyErr)
 		},
-		PortsChanged: m.closed.Changed(), SpaceChanged: s.ballast.Changed(), Log: s.Log,
+		PortsChanged: m.closed.Changed(), SpaceChanged: s.ballast.Changed(), Peers: m.peers.API, Log: s.Log,
 	}
 }
 

@@ -816,6 +816,8 @@ type Settings struct {
 	ScrubOff bool `protobuf:"varint,5,opt,name=scrub_off,json=scrubOff,proto3" json:"scrub_off,omitempty"`
 	// The number of vCPUs that may be allocated per physical CPU [4].
 	CpuOvercommit uint32 `protobuf:"varint,6,opt,name=cpu_overcommit,json=cpuOvercommit,proto3" json:"cpu_overcommit,omitempty"`
+	// The memory that may be allocated on a server, as a percentage of its memory for workloads [100].
+	MemoryOvercommitPercent uint32 `protobuf:"varint,78,opt,name=memory_overcommit_percent,json=memoryOvercommitPercent,proto3" json:"memory_overcommit_percent,omitempty"`
 	// The maximum size of an unpacked container image [16 GiB].
 	MaxUnpackedImageBytes uint64 `protobuf:"varint,40,opt,name=max_unpacked_image_bytes,json=maxUnpackedImageBytes,proto3" json:"max_unpacked_image_bytes,omitempty"`
 	// Selects which objects are rebalanced automatically.
@@ -925,6 +927,13 @@ func (x *Settings) GetScrubOff() bool {
 func (x *Settings) GetCpuOvercommit() uint32 {
 	if x != nil {
 		return x.CpuOvercommit
+	}
+	return 0
+}
+
+func (x *Settings) GetMemoryOvercommitPercent() uint32 {
+	if x != nil {
+		return x.MemoryOvercommitPercent
 	}
 	return 0
 }
@@ -1542,7 +1551,7 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\rAppEtcdMember\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1b\n" +
 	"\tmember_id\x18\x02 \x01(\x04R\bmemberId\x12\x18\n" +
-	"\alearner\x18\x03 \x01(\bR\alearner\"\x93\a\n" +
+	"\alearner\x18\x03 \x01(\bR\alearner\"\xcf\a\n" +
 	"\bSettings\x12/\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12>\n" +
 	"\rreplica_grace\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\freplicaGrace\x12:\n" +
@@ -1550,7 +1559,8 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"voterGrace\x12@\n" +
 	"\x0escrub_interval\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\rscrubInterval\x12\x1b\n" +
 	"\tscrub_off\x18\x05 \x01(\bR\bscrubOff\x12%\n" +
-	"\x0ecpu_overcommit\x18\x06 \x01(\rR\rcpuOvercommit\x127\n" +
+	"\x0ecpu_overcommit\x18\x06 \x01(\rR\rcpuOvercommit\x12:\n" +
+	"\x19memory_overcommit_percent\x18N \x01(\rR\x17memoryOvercommitPercent\x127\n" +
 	"\x18max_unpacked_image_bytes\x18( \x01(\x04R\x15maxUnpackedImageBytes\x12+\n" +
 	"\abalance\x18\a \x01(\x0e2\x11.argon.v1.BalanceR\abalance\x12#\n" +
 	"\rbalance_hours\x18\b \x01(\tR\fbalanceHours\x12/\n" +

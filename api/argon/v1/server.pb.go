@@ -663,7 +663,9 @@ type Server struct {
 	// The traffic of workloads that the host's own firewall drops.
 	FirewallConflicts []*HostFirewallConflict `protobuf:"bytes,76,rep,name=firewall_conflicts,json=firewallConflicts,proto3" json:"firewall_conflicts,omitempty"`
 	// What the server's QEMU offers to x86-64 guests. Unset if that is unknown.
-	Qemu          *QemuSupport `protobuf:"bytes,77,opt,name=qemu,proto3" json:"qemu,omitempty"`
+	Qemu *QemuSupport `protobuf:"bytes,77,opt,name=qemu,proto3" json:"qemu,omitempty"`
+	// How far the server's clock is ahead of that of the first live voter, to within a few seconds.
+	ClockOffset   *durationpb.Duration `protobuf:"bytes,78,opt,name=clock_offset,json=clockOffset,proto3" json:"clock_offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1030,6 +1032,13 @@ func (x *Server) GetFirewallConflicts() []*HostFirewallConflict {
 func (x *Server) GetQemu() *QemuSupport {
 	if x != nil {
 		return x.Qemu
+	}
+	return nil
+}
+
+func (x *Server) GetClockOffset() *durationpb.Duration {
+	if x != nil {
+		return x.ClockOffset
 	}
 	return nil
 }
@@ -2290,7 +2299,7 @@ var File_argon_v1_server_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc2\x0f\n" +
+	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x80\x10\n" +
 	"\x06Server\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -2346,7 +2355,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"hostRoutes\x12\x19\n" +
 	"\blink_mtu\x18K \x01(\rR\alinkMtu\x12M\n" +
 	"\x12firewall_conflicts\x18L \x03(\v2\x1e.argon.v1.HostFirewallConflictR\x11firewallConflicts\x12)\n" +
-	"\x04qemu\x18M \x01(\v2\x15.argon.v1.QemuSupportR\x04qemuJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"z\n" +
+	"\x04qemu\x18M \x01(\v2\x15.argon.v1.QemuSupportR\x04qemu\x12<\n" +
+	"\fclock_offset\x18N \x01(\v2\x19.google.protobuf.DurationR\vclockOffsetJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"z\n" +
 	"\vQemuSupport\x12)\n" +
 	"\x10machine_versions\x18\x01 \x03(\tR\x0fmachineVersions\x12!\n" +
 	"\fcpu_features\x18\x02 \x03(\tR\vcpuFeatures\x12\x1d\n" +
@@ -2599,24 +2609,25 @@ var file_argon_v1_server_proto_depIdxs = []int32{
 	10, // 16: argon.v1.Server.inventory:type_name -> argon.v1.HostInventory
 	24, // 17: argon.v1.Server.firewall_conflicts:type_name -> argon.v1.HostFirewallConflict
 	9,  // 18: argon.v1.Server.qemu:type_name -> argon.v1.QemuSupport
-	11, // 19: argon.v1.HostInventory.huge_pages:type_name -> argon.v1.HugePages
-	12, // 20: argon.v1.HostInventory.devices:type_name -> argon.v1.HostDevice
-	2,  // 21: argon.v1.HostDevice.bus:type_name -> argon.v1.DeviceBus
-	27, // 22: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
-	27, // 23: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
-	27, // 24: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
-	28, // 25: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	27, // 26: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
-	29, // 27: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
-	23, // 28: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
-	16, // 29: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
-	22, // 30: argon.v1.Usage.shares:type_name -> argon.v1.ShareUsage
-	7,  // 31: argon.v1.HostFirewallConflict.traffic:type_name -> argon.v1.HostTraffic
-	32, // [32:32] is the sub-list for method output_type
-	32, // [32:32] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	28, // 19: argon.v1.Server.clock_offset:type_name -> google.protobuf.Duration
+	11, // 20: argon.v1.HostInventory.huge_pages:type_name -> argon.v1.HugePages
+	12, // 21: argon.v1.HostInventory.devices:type_name -> argon.v1.HostDevice
+	2,  // 22: argon.v1.HostDevice.bus:type_name -> argon.v1.DeviceBus
+	27, // 23: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
+	27, // 24: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
+	27, // 25: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
+	28, // 26: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	27, // 27: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
+	29, // 28: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
+	23, // 29: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
+	16, // 30: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
+	22, // 31: argon.v1.Usage.shares:type_name -> argon.v1.ShareUsage
+	7,  // 32: argon.v1.HostFirewallConflict.traffic:type_name -> argon.v1.HostTraffic
+	33, // [33:33] is the sub-list for method output_type
+	33, // [33:33] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_proto_init() }

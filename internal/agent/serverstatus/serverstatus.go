@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -36,7 +37,10 @@ type Reporter struct {
 	Observe func() (*argonv1.Server, error)
 	// PortsChanged and SpaceChanged trigger an immediate report.
 	PortsChanged, SpaceChanged <-chan struct{}
+	Peers                      Peers
 	Log                        *slog.Logger
+
+	clock clock
 }
 
 // Run reports until ctx is done.
@@ -49,6 +53,9 @@ func (r *Reporter) Run(ctx context.Context) error {
 			lastReport = time.Now()
 		} else if ctx.Err() == nil && !errors.Is(err, catalog.ErrUnchanged) {
 			r.Log.Warn("failed to report server status", "err", err)
+		}
+		if err := r.clock.update(ctx, r.View.State(), r.ServerID, r.Peers); err != nil {
+			r.Log.Debug("failed to compare the clock with a voter's", "err", err)
 		}
 		select {
 		case <-tick.C:
@@ -66,6 +73,9 @@ func (r *Reporter) publish(ctx context.Context, sinceLast time.Duration) error {
 	now, err := r.Observe()
 	if err != nil {
 		return err
+	}
+	if r.clock.offset != 0 {
+		now.ClockOffset = durationpb.New(r.clock.offset)
 	}
 	st := r.View.State()
 	known := st.Servers.Get(r.ServerID)
@@ -99,7 +109,7 @@ func report(s, now *argonv1.Server) {
 	s.Nics, s.Encryption = now.GetNics(), now.GetEncryption()
 	s.HostAddresses, s.HostRoutes = now.GetHostAddresses(), now.GetHostRoutes()
 	s.LinkMtu, s.FirewallConflicts = now.GetLinkMtu(), now.GetFirewallConflicts()
-	s.BusyPercent = now.GetBusyPercent()
+	s.BusyPercent, s.ClockOffset = now.GetBusyPercent(), now.GetClockOffset()
 	s.Inventory = now.GetInventory()
 	s.Architecture, s.CpuLevel, s.CpuName = now.GetArchitecture(), now.GetCpuLevel(), now.GetCpuName()
 }

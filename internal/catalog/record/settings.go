@@ -14,6 +14,8 @@ const (
 	DefaultVoterGrace    = time.Minute
 	DefaultScrubInterval = 7 * 24 * time.Hour
 	DefaultCPUOvercommit = 4
+	// NoMemoryOvercommit is the default percentage.
+	NoMemoryOvercommit = 100
 	// DefaultMaxUnpackedImageBytes is the default limit on an unpacked container image.
 	DefaultMaxUnpackedImageBytes = 16 << 30
 	// DefaultParallel is the default concurrency of a drain: the number of machines that move off
@@ -23,10 +25,15 @@ const (
 )
 
 // CPUOvercommit returns the number of vCPUs that may be allocated per server CPU. Idle guests use
-// no CPU, and busy guests only slow down. Memory is never overcommitted, because running out of it
-// kills guests.
+// no CPU, and busy guests only slow down.
 func CPUOvercommit(s *argonv1.Settings) uint32 {
 	return cmp.Or(s.GetCpuOvercommit(), DefaultCPUOvercommit)
+}
+
+// MemoryOvercommit returns the percentage of a server's memory that may be allocated. It is 100 by default, because a
+// server that runs out of memory kills a workload.
+func MemoryOvercommit(s *argonv1.Settings) uint32 {
+	return max(s.GetMemoryOvercommitPercent(), NoMemoryOvercommit)
 }
 
 // MaxUnpackedImageBytes returns the limit on the size of an unpacked container image.

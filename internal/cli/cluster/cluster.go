@@ -204,7 +204,7 @@ by the same amount.`,
 type settingFlags struct {
 	lease, replicas, voters, scrub time.Duration
 	rate, maxImage                 cliflag.ByteSize
-	overcommit, linkMoves          uint32
+	overcommit, memory, linkMoves  uint32
 	balance, hours, cpu            string
 	importAllow                    []string
 }
@@ -216,6 +216,7 @@ func (s *settingFlags) add(flags *pflag.FlagSet, defaults settingFlags) {
 	flags.DurationVar(&s.voters, "voter-grace", defaults.voters, "how long a voter (etcd member) may be unreachable before another server replaces it")
 	flags.DurationVar(&s.scrub, "scrub-interval", defaults.scrub, "interval between scrubs (integrity checks) of each volume; 0 disables automatic scrubs")
 	flags.Uint32Var(&s.overcommit, "cpu-overcommit", defaults.overcommit, "number of vCPUs that may be allocated per physical CPU")
+	flags.Uint32Var(&s.memory, "memory-overcommit", 0, "`PERCENT` of a server's memory that may be allocated; above 100, a server can run out of memory (default 100)")
 	flags.Var(&s.maxImage, "max-unpacked-image", "maximum size of an unpacked container image (default "+output.Bytes(record.DefaultMaxUnpackedImageBytes)+")")
 	flags.StringVar(&s.cpu, "cpu", "auto", "CPU `MODEL` that KVM guests see: auto (features common to all servers), v1 to v4 (x86-64 levels), a name such as EPYC-Rome, or host (all host features; migrates only between identical CPUs)")
 	flags.StringVar(&s.balance, "balance", defaults.balance, "automatic rebalancing `MODE`: replicas (move replicas only), auto (move replicas and machines), propose (only suggest moves) or off")
@@ -233,6 +234,10 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 	if has("cpu-overcommit") {
 		set.CpuOvercommit = s.overcommit
 		mask.Paths = append(mask.Paths, "cpu_overcommit")
+	}
+	if has("memory-overcommit") {
+		set.MemoryOvercommitPercent = s.memory
+		mask.Paths = append(mask.Paths, "memory_overcommit_percent")
 	}
 	if has("max-unpacked-image") {
 		set.MaxUnpackedImageBytes = uint64(s.maxImage)
@@ -322,6 +327,9 @@ var clusterFields = []output.Column[*argonv1.Cluster]{
 	}},
 	{Name: "cpu overcommit", Value: func(c *argonv1.Cluster) output.Cell {
 		return output.Number(cmp.Or(c.GetSettings().GetCpuOvercommit(), record.DefaultCPUOvercommit))
+	}},
+	{Name: "memory overcommit", Value: func(c *argonv1.Cluster) output.Cell {
+		return output.Plain(fmt.Sprintf("%d%%", record.MemoryOvercommit(c.GetSettings())))
 	}},
 	{Name: "max unpacked image", Value: func(c *argonv1.Cluster) output.Cell {
 		return output.Plain(output.Bytes(record.MaxUnpackedImageBytes(c.GetSettings())))

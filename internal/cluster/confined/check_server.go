@@ -67,7 +67,7 @@ func copyFacts(from, to *argonv1.Server) {
 	to.HostRoutes, to.LinkMtu, to.FirewallConflicts = from.HostRoutes, from.LinkMtu, from.FirewallConflicts
 	to.Bridges, to.Nics = from.Bridges, from.Nics
 	to.CertificateExpires, to.TrustedCas, to.IssuingCa = from.CertificateExpires, from.TrustedCas, from.IssuingCa
-	to.SecretKeyId = from.SecretKeyId
+	to.SecretKeyId, to.ClockOffset = from.SecretKeyId, from.ClockOffset
 }
 
 // mayChangeDrain reports whether a change to the drain field only announces the server's own

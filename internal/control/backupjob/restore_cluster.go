@@ -243,7 +243,8 @@ func (r *restorer) restoreSettings(ctx context.Context) error {
 	s := r.definition.GetSettings()
 	_, err := clusterops.Cluster{Parts: r.Parts}.SetCluster(ctx, &argonv1.SetClusterRequest{Settings: &argonv1.Settings{
 		ReplicaGrace: s.GetReplicaGrace(), VoterGrace: s.GetVoterGrace(), ScrubInterval: s.GetScrubInterval(), ScrubOff: s.GetScrubOff(),
-		CpuOvercommit: s.GetCpuOvercommit(), MaxUnpackedImageBytes: s.GetMaxUnpackedImageBytes(), ImportAllow: s.GetImportAllow(),
+		CpuOvercommit: s.GetCpuOvercommit(), MemoryOvercommitPercent: s.GetMemoryOvercommitPercent(),
+		MaxUnpackedImageBytes: s.GetMaxUnpackedImageBytes(), ImportAllow: s.GetImportAllow(),
 		Balance: s.GetBalance(), BalanceHours: s.GetBalanceHours(), BalanceBytesPerSecond: s.GetBalanceBytesPerSecond(), BalanceLinkMoves: s.GetBalanceLinkMoves(),
 	}})
 	if err != nil && !isTransient(err) {

@@ -91,8 +91,9 @@ func Free(st *catalog.State, serverID string) *argonv1.Resources {
 // freeCompute returns a server's remaining CPUs and memory, given the allocated amounts.
 func freeCompute(st *catalog.State, s *argonv1.Server, cpus uint32, memory uint64) (uint32, uint64) {
 	have := s.GetCapacity()
-	return saturatingSub(have.GetCpus()*record.CPUOvercommit(st.Cluster.GetSettings()), cpus),
-		saturatingSub(have.GetMemoryBytes(), memoryReserve(have.GetMemoryBytes()), memory)
+	allocatable := have.GetMemoryBytes() - memoryReserve(have.GetMemoryBytes())
+	allocatable += allocatable / 100 * uint64(record.MemoryOvercommit(st.Cluster.GetSettings())-record.NoMemoryOvercommit)
+	return saturatingSub(have.GetCpus()*record.CPUOvercommit(st.Cluster.GetSettings()), cpus), saturatingSub(allocatable, memory)
 }
 
 // memoryReserve returns the part of a host's memory that is never allocated to workloads.

@@ -233,6 +233,15 @@ func TestPlace(t *testing.T) {
 			err: "no server has 11 CPUs free; the most is 10 on server a (CPU overcommit ratio 6)",
 		},
 		{
+			name: "memory overcommit",
+			cluster: func(f fixture) *argonv1.Machine {
+				f.server("a", "").Capacity.MemoryBytes = 100 * gib
+				f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{MemoryOvercommitPercent: 150}}
+				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 200 * gib, Cpus: 1}}
+			},
+			err: "the most is 147 GiB",
+		},
+		{
 			name: "request exceeds the current allocation",
 			cluster: func(f fixture) *argonv1.Machine {
 				f.server("a", "")

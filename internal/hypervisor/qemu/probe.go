@@ -28,6 +28,9 @@ const (
 	// measurement is unreliable, because this process may have stalled while measuring, so the
 	// result must be clamped.
 	minKVMProbeTimeout, maxKVMProbeTimeout = time.Second / 2, 2 * time.Second
+	// usualProbeCPUTime is the most CPU time that the emulated test guest takes on current hardware. On a slower
+	// host, maxKVMProbeTimeout and kernelProbeTimeout grow in proportion. A stall adds no CPU time.
+	usualProbeCPUTime = time.Second / 2
 	// kernelProbeTimeout bounds the wait for a kernel's first message.
 	kernelProbeTimeout = 15 * time.Second
 )
@@ -82,11 +85,12 @@ func (h *Hypervisor) tryKVM(ctx context.Context, path string) error {
 	if host.Architecture() == record.ARM64 {
 		return bootARM(ctx, path, hypervisor.KVM, h.opts.Credential)
 	}
-	if err := h.checkKVMSpeed(ctx, path); err != nil {
+	slowdown, err := h.checkKVMSpeed(ctx, path)
+	if err != nil {
 		return err
 	}
 	if kernel := hostKernel(h.opts.Credential != nil); kernel != "" {
-		if err := bootKernel(ctx, path, kernel, h.opts.Credential); err != nil {
+		if err := bootKernel(ctx, path, kernel, slowdown*kernelProbeTimeout, h.opts.Credential); err != nil {
 			return fmt.Errorf("%s exists, but %w", kvmDevice, err)
 		}
 	}
@@ -98,21 +102,25 @@ var errNoProgress = errors.New("the test guest made no progress")
 // checkKVMSpeed returns an error if a guest is slower with KVM than with emulation. That happens
 // with nested virtualization, where KVM can take 30 s for what emulation does in 200 ms. The check
 // is retried because other processes that compete for the CPUs can distort the timing.
-func (h *Hypervisor) checkKVMSpeed(ctx context.Context, path string) (err error) {
+//
+// It also returns the factor by which the host is slower than current hardware, which is at least 1.
+func (h *Hypervisor) checkKVMSpeed(ctx context.Context, path string) (slowdown time.Duration, err error) {
 	for range 2 {
 		began := time.Now()
-		if err := bootSector(ctx, path, hypervisor.TCG, tcgProbeTimeout, h.opts.Credential); err != nil {
-			return err
+		cpuTime, failure := bootSector(ctx, path, hypervisor.TCG, tcgProbeTimeout, h.opts.Credential)
+		if failure != nil {
+			return 0, failure
 		}
-		kvmTimeout := min(max(minKVMProbeTimeout, 2*time.Since(began)), maxKVMProbeTimeout)
-		switch err = bootSector(ctx, path, hypervisor.KVM, kvmTimeout, h.opts.Credential); {
+		slowdown = 1 + cpuTime/usualProbeCPUTime
+		kvmTimeout := min(max(minKVMProbeTimeout, 2*time.Since(began)), slowdown*maxKVMProbeTimeout)
+		switch _, err = bootSector(ctx, path, hypervisor.KVM, kvmTimeout, h.opts.Credential); {
 		case err == nil:
-			return nil
+			return slowdown, nil
 		case errors.Is(err, errNoProgress):
 			err = errors.New("emulation is faster than KVM on this host") // omit the timings, which would differ on every run
 		}
 	}
-	return fmt.Errorf("%s exists, but %w", kvmDevice, err)
+	return 0, fmt.Errorf("%s exists, but %w", kvmDevice, err)
 }
 
 // probeArgs returns the QEMU arguments common to all probes.
@@ -125,24 +133,26 @@ func probeArgs(a hypervisor.Acceleration) []string {
 const exitCode = exitValue<<1 | 1
 
 // bootSector runs a guest that exercises what a real kernel needs first: the BIOS, timer
-// interrupts, page tables and the switch to long mode.
-func bootSector(ctx context.Context, path string, a hypervisor.Acceleration, timeout time.Duration, cred *syscall.Credential) error {
+// interrupts, page tables and the switch to long mode. It returns the CPU time that QEMU used.
+func bootSector(
+	ctx context.Context, path string, a hypervisor.Acceleration, timeout time.Duration, cred *syscall.Credential,
+) (cpuTime time.Duration, err error) {
 	disk, err := os.CreateTemp("", "argon-probe-*.img")
 	if err != nil {
-		return fmt.Errorf("the test guest's disk could not be created: %w", err)
+		return 0, fmt.Errorf("the test guest's disk could not be created: %w", err)
 	}
 	defer disk.Close()
 	// Unlink the file right away, so that nothing is left behind if this process is killed. QEMU
 	// can still use it through the inherited descriptor.
 	if err := os.Remove(disk.Name()); err != nil {
-		return fmt.Errorf("the test guest's disk could not be created: %w", err)
+		return 0, fmt.Errorf("the test guest's disk could not be created: %w", err)
 	}
 	_, err = disk.Write(bootBlock())
 	if cred != nil {
 		err = errors.Join(err, disk.Chown(int(cred.Uid), int(cred.Gid)))
 	}
 	if err != nil {
-		return fmt.Errorf("the test guest's disk could not be created: %w", err)
+		return 0, fmt.Errorf("the test guest's disk could not be created: %w", err)
 	}
 	began := time.Now()
 	short, cancel := context.WithTimeout(ctx, timeout)
@@ -152,16 +162,16 @@ func bootSector(ctx context.Context, path string, a hypervisor.Acceleration, tim
 	var exit *exec.ExitError
 	switch {
 	case time.Since(began) > timeout: // a probe that finished late also fails, as when this process stalled while QEMU kept running
-		return errNoProgress
+		return 0, errNoProgress
 	case errors.As(err, &exit) && exit.ExitCode() == exitCode:
-		return nil
+		return exit.UserTime() + exit.SystemTime(), nil
 	}
-	return fmt.Errorf("the test guest failed: %w", lastLine(out, err))
+	return 0, fmt.Errorf("the test guest failed: %w", lastLine(out, err))
 }
 
 // bootKernel boots a bare kernel until it prints its first message.
-func bootKernel(ctx context.Context, path, kernel string, cred *syscall.Credential) error {
-	short, cancel := context.WithTimeout(ctx, kernelProbeTimeout)
+func bootKernel(ctx context.Context, path, kernel string, timeout time.Duration, cred *syscall.Credential) error {
+	short, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	const hello = "Linux version"
 	out, err := run(short, cred, path, append(probeArgs(hypervisor.KVM), "-serial", "stdio",
@@ -170,7 +180,7 @@ func bootKernel(ctx context.Context, path, kernel string, cred *syscall.Credenti
 	case bytes.Contains(out, []byte(hello)):
 		return nil
 	case short.Err() != nil:
-		return fmt.Errorf("the test kernel printed nothing within %v", kernelProbeTimeout)
+		return fmt.Errorf("the test kernel printed nothing within %v", timeout)
 	}
 	return fmt.Errorf("the test kernel failed to boot: %w", lastLine(out, err))
 }

@@ -671,7 +671,7 @@ func TestBootSector(t *testing.T) {
 		users = append(users, &syscall.Credential{Uid: 65534, Gid: 65534})
 	}
 	for _, as := range users {
-		if err := bootSector(t.Context(), path, hypervisor.TCG, tcgProbeTimeout, as); err != nil {
+		if _, err := bootSector(t.Context(), path, hypervisor.TCG, tcgProbeTimeout, as); err != nil {
 			t.Errorf("as %+v: %v", as, err)
 		}
 	}

@@ -71,7 +71,7 @@ func Warnings(st *catalog.State) []Warning {
 	for _, s := range servers {
 		w = append(w, missingFeatureWarnings(s)...)
 	}
-	return w
+	return append(w, clockWarnings(st, servers)...)
 }
 
 // withProject names the subject's project in its warnings, unless that is the default project.

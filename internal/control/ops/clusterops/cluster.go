@@ -97,6 +97,9 @@ func checkNewServer(name, zone string) error {
 // gets a hundredth of a CPU.
 const maxCPUOvercommit = 100
 
+// maxMemoryOvercommit is a percentage.
+const maxMemoryOvercommit = 400
+
 // minBalanceRate is the lowest rebalancing rate that can be configured, in bytes per second. The
 // minimum rejects a rate that was mistakenly given without a unit.
 const minBalanceRate = 1 << 20
@@ -135,6 +138,9 @@ func checkSettings(set *argonv1.Settings) error {
 	}
 	if n := set.GetCpuOvercommit(); n > maxCPUOvercommit {
 		return ops.Invalidf("invalid CPU overcommit %d (want 1 to %d vCPUs per CPU)", n, maxCPUOvercommit)
+	}
+	if n := set.GetMemoryOvercommitPercent(); n != 0 && (n < record.NoMemoryOvercommit || n > maxMemoryOvercommit) {
+		return ops.Invalidf("invalid memory overcommit %d%% (want %d%% to %d%%)", n, record.NoMemoryOvercommit, maxMemoryOvercommit)
 	}
 	return appops.CheckUnpackedImageLimit(set.GetMaxUnpackedImageBytes())
 }
