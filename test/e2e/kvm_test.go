@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"cmp"
 	"regexp"
 	"strings"
 	"testing"
@@ -79,6 +80,16 @@ func (k *kvmCluster) createGuest() *harness.Watcher {
 	return w
 }
 
+// awaitCounting is like awaitBoot for a guest that may have restarted. It returns the number of boots.
+func awaitCounting(c *harness.Cluster, w *harness.Watcher) int {
+	c.T.Helper()
+	from := w.Highest()
+	c.Eventually("the guest counts again", func() bool { return w.Highest() > from+5 })
+	boots, err := w.Boots()
+	must(c.T, cmp.Or(err, w.Err()))
+	return len(boots)
+}
+
 // TestKVMMigration moves the memory of a running guest, which under KVM takes several passes.
 func TestKVMMigration(t *testing.T) {
 	k := newKVMCluster(t)
@@ -125,18 +136,23 @@ func TestKVMRestarts(t *testing.T) {
 		began := time.Now()
 		stop(home)
 		k.Running(k.S(1), "web", home.Name)
-		highest := w.Highest()
-		k.Eventually("the guest counts again", func() bool { return w.Highest() > highest+5 })
-		boots, err := w.Boots()
-		must(t, err)
-		t.Logf("%s stopped; the guest counts after %v, in boot %d", home.Name, time.Since(began), len(boots))
+		boot := awaitCounting(k.Cluster, w)
+		t.Logf("%s stopped; the guest counts after %v, in boot %d", home.Name, time.Since(began), boot)
 		if home.Down() {
 			home.PowerOn()
 			home.Run("true")
 		}
 		k.awaitKVM(home)
 	}
-	k.home()
+
+	home, _ := k.home()
+	const daemonPID = "pgrep -f role=[d]aemon"
+	daemon := home.Run(daemonPID)
+	home.Run("mount -t tmpfs -o size=200% hog /mnt; while pgrep qemu-system >/dev/null; do head -c 16M /dev/zero >>/mnt/f; done; umount /mnt")
+	if got := home.Run(daemonPID); got != daemon || !strings.Contains(home.Run("dmesg | grep 'Out of memory'"), "qemu") {
+		t.Errorf("out of memory: the daemon's PID changed from %s to %s, or the kernel has not killed QEMU", daemon, got)
+	}
+	awaitCounting(k.Cluster, w)
 
 	k.hosts[0].Run("date -s '+10 minutes'")
 	skewed := regexp.MustCompile(`clock of server kvm1 differs .* by (9m5|10m)`)

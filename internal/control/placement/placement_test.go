@@ -239,7 +239,7 @@ func TestPlace(t *testing.T) {
 				f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{MemoryOvercommitPercent: 150}}
 				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 200 * gib, Cpus: 1}}
 			},
-			err: "the most is 147 GiB",
+			err: "no server has 203 GiB of memory free (200 GiB plus overhead); the most is 147 GiB on server a",
 		},
 		{
 			name: "request exceeds the current allocation",
