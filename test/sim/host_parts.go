@@ -68,7 +68,7 @@ func (nopResources) Close(string)                     {}
 func (nopResources) Release(*argonv1.Machine) error   { return nil }
 func (nopResources) Make(string) (string, error)      { return "", nil }
 func (nopResources) Remove(string, string)            {}
-func (nopResources) Kept() []string                   { return nil }
+func (nopResources) Scan([]string) []string           { return nil }
 func (nopResources) Forget(string)                    {}
 
 func (nopResources) Write(context.Context, string, *argonv1.Machine) (string, error) { return "", nil }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/google/renameio/v2"
 
@@ -60,20 +61,31 @@ func (d Dirs) Remove(guestID, machineID string) {
 	_ = os.RemoveAll(dir)
 }
 
-// Machines returns the ID of the machine of each guest directory.
-func (d Dirs) Machines() (ids []string) {
+// guests yields the ID of each guest that has a directory, and the ID of its machine.
+func (d Dirs) guests(yield func(guestID, machineID string) bool) {
 	entries, _ := os.ReadDir(d.Guest("")) // A missing directory has no guests.
 	for _, e := range entries {
-		if id, _, ok := machine.ParseGuestID(e.Name()); ok {
-			ids = append(ids, id)
+		if id, _, ok := machine.ParseGuestID(e.Name()); ok && !yield(e.Name(), id) {
+			return
 		}
+	}
+}
+
+// Machines returns the ID of the machine of each guest directory.
+func (d Dirs) Machines() (ids []string) {
+	for _, id := range d.guests {
+		ids = append(ids, id)
 	}
 	return ids
 }
 
-// Kept implements agent/machine.Dirs.
-func (d Dirs) Kept() []string {
-	ids := d.Machines()
+// Scan implements agent/machine.Dirs.
+func (d Dirs) Scan(running []string) (ids []string) {
+	for guestID, machineID := range d.guests {
+		if !slices.Contains(running, guestID) {
+			d.Remove(guestID, machineID)
+		}
+	}
 	for _, dir := range []string{d.consoles(), filepath.Dir(d.Container("x"))} {
 		entries, _ := os.ReadDir(dir)
 		for _, e := range entries {
@@ -89,10 +101,6 @@ func (d Dirs) Kept() []string {
 func (d Dirs) Forget(machineID string) {
 	_ = os.Remove(d.console(machineID))
 	_ = os.RemoveAll(d.Container(machineID))
-	crashed, _ := filepath.Glob(d.Guest(machineID + "-*")) // Remove is not called if the server crashes.
-	for _, dir := range crashed {
-		_ = os.RemoveAll(dir)
-	}
 }
 
 // ConsoleLog returns the end of the console log of the machine's last guest on this server.

@@ -44,7 +44,7 @@ func TestGuestDirs(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.Remove("M-1", "M")
-	if kept := d.Kept(); !slices.Equal(kept, []string{"M"}) {
+	if kept := d.Scan(nil); !slices.Equal(kept, []string{"M"}) {
 		t.Errorf("retained machines = %v, want [M]", kept)
 	}
 	if log, err := d.ConsoleLog("M"); err != nil || len(log) != maxRetainedConsoleBytes || !bytes.HasSuffix(log, []byte("xthe end")) {
@@ -52,7 +52,7 @@ func TestGuestDirs(t *testing.T) {
 	}
 	d.Remove("M-2", "M") // This guest has no console output.
 	d.Forget("M")
-	if kept := d.Kept(); len(kept) != 0 {
+	if kept := d.Scan(nil); len(kept) != 0 {
 		t.Errorf("retained machines after Forget = %v, want none", kept)
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {

@@ -36,9 +36,10 @@ type Dirs interface {
 	// Remove deletes a guest's directory if it exists. The tail of the console log is retained for
 	// the machine.
 	Remove(guestID, machineID string)
-	// Kept lists the machines that have a retained log, and Forget deletes a machine's retained
-	// log.
-	Kept() []string
+	// Scan calls Remove for every guest but the running ones, because a guest can end while no daemon runs. It
+	// returns the machines that have a retained log.
+	Scan(running []string) (machineIDs []string)
+	// Forget deletes a machine's retained log.
 	Forget(machineID string)
 }
 

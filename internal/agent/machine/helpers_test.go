@@ -26,7 +26,7 @@ func (fakeDirs) Make(id string) (string, error) { return "/nowhere/" + id, nil }
 
 func (fakeDirs) Remove(string, string) {}
 
-func (fakeDirs) Kept() []string { return nil }
+func (fakeDirs) Scan([]string) []string { return nil }
 
 func (fakeDirs) Forget(string) {}
 

@@ -133,7 +133,7 @@ func (rc *Reconciler) Scan(ctx context.Context) error {
 		m := rc.table.machine(machineID)
 		m.guests[epoch] = newGuest(id, by, guestSeen{epoch: epoch})
 	}
-	for _, id := range rc.dirs.Kept() {
+	for _, id := range rc.dirs.Scan(slices.Collect(maps.Keys(guests))) {
 		rc.table.consoles[id] = true
 	}
 	return nil
