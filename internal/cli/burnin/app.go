@@ -81,7 +81,8 @@ func addressOf(m *argonv1.Machine) (netip.AddrPort, error) {
 func (b *burnIn) awaitInstance(ctx context.Context, app string, s *argonv1.Server) (t target, err error) {
 	var instance *argonv1.Machine
 	var problem string
-	err = watch.Until(ctx, b.api.Apps.WatchApp, &argonv1.WatchAppRequest{Name: app}, func(res *argonv1.WatchAppResponse) (bool, error) {
+	req := &argonv1.WatchAppRequest{Name: app}
+	err = watch.Until(ctx, b.api.Apps.WatchApp, req, func(res *argonv1.WatchAppResponse) (bool, error) {
 		problem = res.GetApp().GetApp().GetProblem()
 		for _, v := range res.GetApp().GetInstances() {
 			if m := v.GetMachine(); m.GetInstanceOf().GetServerId() == s.GetMeta().GetId() {

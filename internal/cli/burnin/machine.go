@@ -104,26 +104,32 @@ func (g *guest) verifyContinued(ctx context.Context) error {
 }
 
 func (g *guest) checkpointAndRestore(ctx context.Context, _ *result) error {
-	machines := g.api.Machines
-	if _, err := machines.CheckpointMachine(ctx, &argonv1.CheckpointMachineRequest{Name: g.name, Checkpoint: g.name}); err != nil {
+	checkpoint := &argonv1.CheckpointMachineRequest{Name: g.name, Checkpoint: g.name}
+	if _, err := g.api.Machines.CheckpointMachine(ctx, checkpoint); err != nil {
 		return err
 	}
 	if _, err := g.call(ctx, g.target, probe.Request{Op: probe.Write, File: machineFile, Seed: secondSeed}); err != nil {
 		return err
 	}
-	if _, err := machines.StopMachine(ctx, &argonv1.StopMachineRequest{Name: g.name, Force: true}); err != nil {
+	if err := g.stop(ctx); err != nil {
 		return err
 	}
-	if _, err := machine.Follow(ctx, g.api, g.name, cliflag.Wait{Timeout: g.timeout}, machine.UntilStopped(), func(string) {}); err != nil {
-		return err
-	}
-	if _, err := machines.ResumeMachine(ctx, &argonv1.ResumeMachineRequest{Name: g.name, Checkpoint: g.name, Server: g.server}); err != nil {
+	resume := &argonv1.ResumeMachineRequest{Name: g.name, Checkpoint: g.name, Server: g.server}
+	if _, err := g.api.Machines.ResumeMachine(ctx, resume); err != nil {
 		return err
 	}
 	if _, err := g.awaitRunning(ctx); err != nil {
 		return err
 	}
 	return g.verifyContinued(ctx)
+}
+
+func (g *guest) stop(ctx context.Context) error {
+	if _, err := g.api.Machines.StopMachine(ctx, &argonv1.StopMachineRequest{Name: g.name, Force: true}); err != nil {
+		return err
+	}
+	_, err := machine.Follow(ctx, g.api, g.name, cliflag.Wait{Timeout: g.timeout}, machine.UntilStopped(), func(string) {})
+	return err
 }
 
 // migrate moves the machine from the server at an index to the next server that can receive it. In a uniform

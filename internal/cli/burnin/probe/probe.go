@@ -53,7 +53,7 @@ type Request struct {
 	Peer string
 }
 
-// Measurement holds the figures of an operation. Those that do not apply are zero.
+// Measurement holds the figures of an operation. A figure that does not apply is zero.
 type Measurement struct {
 	// Latency and MaxLatency are the median and the maximum time of a synced 4 KiB write or of a round trip.
 	Latency    time.Duration `json:"latencyNanos,omitempty"`

@@ -14,7 +14,7 @@ import (
 const maxClockSkew = 5 * time.Second
 
 // clockWarnings names the live servers whose clocks differ from the median. The voter with which all servers compare
-// their clocks may be the one that is wrong.
+// their clocks may itself be wrong.
 func clockWarnings(st *catalog.State, servers []*argonv1.Server) (w []Warning) {
 	var live []*argonv1.Server
 	var offsets []time.Duration
