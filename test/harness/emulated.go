@@ -24,25 +24,11 @@ var (
 	Xen417 = System{"xen", "bookworm"}
 	Xen420 = System{"xen", "trixie"}
 	ARM64  = System{"arm64", "bookworm"}
-	// KVM is built by test/guest/kvm-server.sh instead. It has systemd, and keeps its root file system across a reset.
-	KVM = System{"kvm", "trixie"}
 )
 
 // command returns the emulator's command line, without the data disk and the NIC.
 func (s System) command(t testing.TB) []string {
 	const options = "quiet mitigations=off nokaslr cryptomgr.notests init_on_alloc=0 hardened_usercopy=off"
-	common := []string{"-m", "2816", "-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio"}
-	if s == KVM {
-		dir, root := build(t, "kvm-server.sh", "kvm-"+s.suite, s.suite), filepath.Join(t.TempDir(), "root.qcow2")
-		if err := Make(root, exec.Command("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", dir+"/root.img", root)); err != nil {
-			t.Fatal(err)
-		}
-		return append([]string{
-			hostEmulator, "-accel", "tcg,tb-size=512", "-cpu", "EPYC,+svm,+npt", "-kernel", dir + "/kernel", "-initrd", dir + "/initrd",
-			"-append", options + " root=/dev/vda rw console=ttyS0 net.ifnames=0 no_timer_check tsc=reliable",
-			"-drive", "if=virtio,format=qcow2,cache=unsafe,file=" + root,
-		}, common...)
-	}
 	dir := build(t, "server.sh", s.kind+"-"+s.suite, s.kind, s.suite)
 	args := []string{
 		"qemu-system-aarch64", "-machine", "virt", "-cpu", "neoverse-n1",
@@ -56,7 +42,8 @@ func (s System) command(t testing.TB) []string {
 			"-append", "console=com1 com1=115200 dom0_mem=1280M,max:1280M spec-ctrl=no xpti=false bootscrub=off no_timer_check",
 		}
 	}
-	return append(append(args, common...), "-drive", "if=virtio,format=raw,snapshot=on,file="+dir+"/root.img")
+	return append(args, "-m", "2816", "-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio",
+		"-drive", "if=virtio,format=raw,snapshot=on,file="+dir+"/root.img")
 }
 
 // EmulatedHost runs a System in QEMU. A reset of the host ends the emulator.
@@ -131,26 +118,15 @@ mount --bind /data/argon /var/lib/argon
 argon server --address %[2]s >/dev/null 2>&1 &
 until [ -S /run/argon/admin.sock ]; do sleep 1; done`
 
-const packageScript = `hostname %[1]s
-ip address add %[2]s/24 dev eth0
-ip link set eth0 up
-[ -e /usr/bin/argon ] || dpkg --force-unsafe-io --install /data/argon.deb
-sync
-until [ -S /run/argon/admin.sock ]; do sleep 1; done`
-
 // AddServer boots the nth emulated host of a cluster that has network namespaces, and starts the
-// given Argon binary on it. For the system KVM, the binary is a Debian package. The server has not joined yet.
+// given Argon binary on it. The server has not joined yet.
 func (c *Cluster) AddServer(s System, n int, name, binary string) *EmulatedHost {
 	c.T.Helper()
 	address, err := c.AddTap(c.T.Context(), name, n)
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	script, file := serverScript, "bin/argon"
-	if s == KVM {
-		script, file = packageScript, "argon.deb"
-	}
-	h := newEmulatedHost(c.T, s, fmt.Sprintf(script, name, address), map[string]string{file: binary})
+	h := newEmulatedHost(c.T, s, fmt.Sprintf(serverScript, name, address), map[string]string{"bin/argon": binary})
 	h.Name, h.Address, h.start = name, address, c.AtClients
 	h.command = append(h.command, "-netdev", "tap,id=n,script=no,downscript=no,ifname="+name,
 		"-device", fmt.Sprintf("virtio-net-pci,netdev=n,romfile=,mac=52:54:00:ee:00:%02x", n))

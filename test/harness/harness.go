@@ -79,16 +79,6 @@ func CrossBinary(t testing.TB, architecture string) string {
 	return path
 }
 
-// Package builds the Debian package for x86-64, without the compression that an emulated host would have to undo.
-func Package(t testing.TB) string {
-	t.Helper()
-	path := filepath.Join(Root(t), "bin", "argon_amd64.deb")
-	if err := Make(path, exec.Command("make", "-C", Root(t), "deb-amd64", "DPKG_DEB_COMPRESSOR_TYPE=none")); err != nil {
-		t.Fatal(err)
-	}
-	return path
-}
-
 // Build returns a command that builds argon from the tree in its working directory. It uses the
 // same settings as `make build`, so that the two share the build cache. flags are passed to go
 // build.
