@@ -29,7 +29,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	var clean bool
 	cmd := &cobra.Command{
 		Use:   "burn-in",
-		Short: "Test every server with real workloads, and measure its disks and network",
+		Short: "Test and measure every server with real workloads",
 		Long: `Tests a live cluster in the temporary project "` + project + `". On every server, it
 runs an app and a machine, verifies their writes, mounts a share, checks the
 network's MTU, live-migrates the machine, and restores a checkpoint. It then
