@@ -116,7 +116,7 @@ func TestEveryCommandIsDocumented(t *testing.T) {
 // Every command that prints records must accept -o. The commands listed as exceptions print only a
 // human-readable line, or data that is not a record.
 func TestRecordsHaveFormats(t *testing.T) {
-	without := strings.Fields(`server server-install client-create client-renew
+	without := strings.Fields(`server server-install server-uninstall client-create client-renew
 		machine-console machine-vnc machine-screenshot machine-export machine-rm
 		cluster-backup cluster-restore cluster-recover cluster-rejoin cluster-rotate-ca
 		volume-connect volume-export volume-rm image-rm network-rm floating-ip-rm firewall-rm checkpoint-rm snapshot-rm snapshot-rollback server-rm token-rm client-rm

@@ -164,7 +164,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		c.Started.Store(s)
 	}
 	e.Server.GoAttach(func() { // etcd waits for this function before it closes its database.
-		stalls.calls.Go(func() { stalls.run(streams, e.Server, log) })
+		stalls.calls.Go(func() { stalls.run(streams, e.Server, func() bool { return hasOneVoter(e.Server) }, log) })
 		<-e.Server.StoppingNotify()
 		stopping()
 		s.stopClients()

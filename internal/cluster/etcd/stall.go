@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/etcdserver"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -64,8 +65,9 @@ func newStallGuard(repeatableTxns bool) *stallGuard {
 }
 
 // run probes the member until ctx is done. A member that is slow but still applies entries is not stalled, because
-// moving its clients would spread an overload.
-func (g *stallGuard) run(ctx context.Context, member raftMember, log *slog.Logger) {
+// moving its clients would spread an overload. The only voter never counts as stalled, because its clients have
+// nowhere to go, and a late reply is better than an error.
+func (g *stallGuard) run(ctx context.Context, member raftMember, onlyVoter func() bool, log *slog.Logger) {
 	var probe <-chan reply
 	for failedChecks := 0; ctx.Err() == nil; {
 		applied := member.AppliedIndex()
@@ -81,7 +83,7 @@ func (g *stallGuard) run(ctx context.Context, member raftMember, log *slog.Logge
 				continue
 			}
 		case <-time.After(stallCheckInterval):
-			if member.AppliedIndex() == applied {
+			if member.AppliedIndex() == applied && !onlyVoter() {
 				if failedChecks++; failedChecks >= stallChecks && g.setStalled(true) {
 					log.Warn("etcd has stalled on its disk or on the network; redirecting requests to other voters",
 						"applied", applied, "committed", member.CommittedIndex())
@@ -95,6 +97,16 @@ func (g *stallGuard) run(ctx context.Context, member raftMember, log *slog.Logge
 		}
 		_ = backoff.Sleep(ctx, backoff.UntilNextTick(stallProbeInterval))
 	}
+}
+
+func hasOneVoter(s *etcdserver.EtcdServer) bool {
+	voters := 0
+	for _, m := range s.Cluster().Members() {
+		if !m.IsLearner {
+			voters++
+		}
+	}
+	return voters == 1
 }
 
 // reply is the result of a request to etcd.

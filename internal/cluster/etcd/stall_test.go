@@ -38,7 +38,7 @@ func (m *fakeMember) Range(ctx context.Context, _ *etcdserverpb.RangeRequest) (*
 func TestStallGuard(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		guard, member := newStallGuard(false), new(fakeMember)
-		go guard.run(t.Context(), member, slog.New(slog.DiscardHandler))
+		go guard.run(t.Context(), member, func() bool { return false }, slog.New(slog.DiscardHandler))
 		ctx := metadata.NewIncomingContext(t.Context(),
 			metadata.Pairs(rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
 		work := func(ctx context.Context) error {
@@ -84,6 +84,19 @@ func TestStallGuard(t *testing.T) {
 			if err := step.call(); !errors.Is(err, step.want) {
 				t.Errorf("%s: got %v, want %v", step.name, err, step.want)
 			}
+		}
+	})
+}
+
+func TestOnlyVoterNeverStalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		guard, member := newStallGuard(false), new(fakeMember)
+		member.behind.Store(true)
+		member.hung.Store(true)
+		go guard.run(t.Context(), member, func() bool { return true }, slog.New(slog.DiscardHandler))
+		time.Sleep(time.Minute)
+		if guard.setStalled(false) {
+			t.Error("the guard has rejected the requests to the only voter")
 		}
 	})
 }
