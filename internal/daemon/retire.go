@@ -6,21 +6,27 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/share/hostmount"
 )
 
+// CheckDeletable returns an error if a directory contains files, but no server has used it.
+func CheckDeletable(dir string) error {
+	if !(paths{dir: dir}).used() && containsFiles(dir) {
+		return fmt.Errorf("%s is not the data directory of a server", dir)
+	}
+	return nil
+}
+
 // Retire undoes the lasting changes that the stopped server with the given data directory has made to the host. If
 // deleteData is set, it also deletes the directory. It fails if the server is running, and leaves alone a directory
 // that no server has used.
 func Retire(dir string, deleteData bool) error {
 	p := paths{dir: dir}
-	if _, err := os.Stat(p.lockFile()); errors.Is(err, fs.ErrNotExist) {
-		if entries, _ := os.ReadDir(dir); deleteData && len(entries) > 0 {
-			return fmt.Errorf("%s is not the data directory of a server", dir)
-		}
+	if !p.used() {
 		return nil
 	}
 	lock, err := p.lock()
@@ -35,23 +41,47 @@ func Retire(dir string, deleteData bool) error {
 	return p.deleteAll()
 }
 
-// deleteAll empties the directory, and removes it unless it is or contains a mount point. The lock file goes last,
-// because a repeated Retire needs it.
+// markers returns the paths that together identify a server's directory. Many other programs have a lock file too.
+func (p paths) markers() []string { return []string{p.leftovers(), p.lockFile()} }
+
+// used reports whether a server has started in the directory.
+func (p paths) used() bool {
+	return !slices.ContainsFunc(p.markers(), func(path string) bool {
+		_, err := os.Stat(path)
+		return err != nil
+	})
+}
+
+// deleteAll empties the directory, and removes it unless it is or contains a mount point. The markers go last,
+// because a repeated Retire needs them.
 func (p paths) deleteAll() error {
 	entries, err := os.ReadDir(p.dir)
 	if err != nil {
 		return err
 	}
+	var data []string
 	for _, entry := range entries {
-		if path := filepath.Join(p.dir, entry.Name()); path != p.lockFile() {
-			if err := os.RemoveAll(path); err != nil && !errors.Is(err, unix.EBUSY) {
-				return err
-			}
+		if path := filepath.Join(p.dir, entry.Name()); !slices.Contains(p.markers(), path) {
+			data = append(data, path)
 		}
 	}
-	if err := os.Remove(p.lockFile()); err != nil {
-		return err
+	for _, path := range append(data, p.markers()...) {
+		err := os.RemoveAll(path)
+		if emptyMountPoint := errors.Is(err, unix.EBUSY) && !containsFiles(path); err != nil && !emptyMountPoint {
+			return err
+		}
 	}
 	_ = unix.Rmdir(p.dir)
 	return nil
+}
+
+// containsFiles reports whether the tree at a path may contain anything but directories.
+func containsFiles(root string) (found bool) {
+	_ = filepath.WalkDir(root, func(_ string, entry fs.DirEntry, err error) error {
+		if found = !errors.Is(err, fs.ErrNotExist) && (err != nil || !entry.IsDir()); found {
+			return fs.SkipAll
+		}
+		return nil
+	})
+	return found
 }

@@ -15,14 +15,18 @@ func TestRetire(t *testing.T) {
 	}
 	expect := func(what string, deleteData, fails, remains bool) {
 		t.Helper()
-		err := Retire(p.dir, deleteData)
+		err := errors.Join(CheckDeletable(p.dir), Retire(p.dir, deleteData))
 		if _, missing := os.Stat(data); (err != nil) != fails || (missing == nil) != remains {
 			t.Errorf("%s: Retire returned %v, and stat of the data returned %v", what, err, missing)
 		}
 	}
-	expect("directory of another program", true, true, true)
 	lock, err := p.lock()
-	if err != nil {
+	if err := errors.Join(err, lock.Close()); err != nil {
+		t.Fatal(err)
+	}
+	expect("directory of another program with a lock file", true, true, true)
+	lock, err = p.lock()
+	if err := errors.Join(err, os.Mkdir(p.leftovers(), 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	expect("running server", true, true, true)

@@ -162,12 +162,17 @@ func packageInstalls(t *testing.T, base string, builder *host) {
 	if _, said := h.sh("argon server install --witness"); !strings.Contains(said, "installed as a package") || h.has(install.BinaryPath) {
 		t.Errorf("server install with the package installed: %q", said)
 	}
-	h.sh("argon server uninstall --yes")
-	for _, f := range []string{"/usr/bin/argon", "/etc/systemd/system/multi-user.target.wants/argon.service"} {
-		if h.has(f) {
-			t.Errorf("%s remains after the package is purged", f)
+	checkPurged := func() {
+		for _, f := range []string{"/usr/bin/argon", "/etc/systemd/system/multi-user.target.wants/argon.service"} {
+			if h.has(f) {
+				t.Errorf("%s remains after the package is purged", f)
+			}
 		}
 	}
+	h.sh("apt-get purge -y argon")
+	checkPurged()
+	h.sh("dpkg --install argon.deb && argon server uninstall --yes")
+	checkPurged()
 	h.unmount()
 }
 

@@ -38,6 +38,9 @@ Argon again. To retire a server, first run ` + "`argon server rm`" + ` on anothe
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		word, data := "uninstall", fmt.Sprintf("The data in %s is kept.", sess.Dir)
 		if deleteData {
+			if err := daemon.CheckDeletable(sess.Dir); err != nil {
+				return err
+			}
 			word, data = "delete", fmt.Sprintf("All data in %s is deleted. A volume whose only replica is there is lost.", sess.Dir)
 		}
 		lines := []string{"This stops the server on this host, and uninstalls Argon.", data}

@@ -134,7 +134,10 @@ func Run(ctx context.Context, o Options) (started bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	return o.start(ctx, changed)
+	if started, err = o.start(ctx, changed); err != nil {
+		return false, fmt.Errorf("install: %w", err)
+	}
+	return started, nil
 }
 
 // installed reports whether the host has a dependency.
