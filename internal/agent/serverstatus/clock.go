@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // This file measures how far this server's clock is from that of a voter. Nothing but a warning depends on the
@@ -21,35 +22,36 @@ const (
 	clockTimeout  = 2 * time.Second
 )
 
-// clock holds the last measurement.
-type clock struct {
-	offset   time.Duration
-	measured time.Time
-}
-
 // Peers returns the URL of another server's API, and a transport for it.
 type Peers func(serverID string) (*url.URL, http.RoundTripper, error)
 
-// update repeats the measurement if it is due. All servers choose the same reference: the first live voter.
-func (c *clock) update(ctx context.Context, st *catalog.State, self string, peers Peers) error {
-	if time.Since(c.measured) < max(clockInterval, time.Duration(st.Servers.Len())*clockSpacing) {
-		return nil
+// compareClocks repeats the measurement until ctx is done.
+func (r *Reporter) compareClocks(ctx context.Context) {
+	for pause := sampleInterval; backoff.Sleep(ctx, pause) == nil; {
+		st := r.View.State()
+		pause = max(clockInterval, time.Duration(st.Servers.Len())*clockSpacing)
+		if err := r.compareClock(ctx, st); err != nil {
+			r.Log.Debug("failed to compare the clock with a voter's", "err", err)
+		}
 	}
+}
+
+// compareClock measures the offset from the reference that all servers choose: the first live voter.
+func (r *Reporter) compareClock(ctx context.Context, st *catalog.State) error {
 	for _, voter := range st.Voters() {
 		switch id := voter.GetMeta().GetId(); {
-		case id == self:
-			c.offset = 0
+		case id == r.ServerID:
+			r.clockOffset.Store(0)
 			return nil
 		case st.Leases.Has(id):
-			c.measured = time.Now()
-			return c.measure(ctx, id, peers)
+			return r.measureClock(ctx, id)
 		}
 	}
 	return nil
 }
 
-func (c *clock) measure(ctx context.Context, reference string, peers Peers) error {
-	base, transport, err := peers(reference)
+func (r *Reporter) measureClock(ctx context.Context, reference string) error {
+	base, transport, err := r.Peers(reference)
 	if err != nil {
 		return err
 	}
@@ -67,7 +69,8 @@ func (c *clock) measure(ctx context.Context, reference string, peers Peers) erro
 	if err != nil {
 		return fmt.Errorf("parse the Date header: %w", err)
 	}
-	c.offset = nextOffset(c.offset, sent, time.Now(), date)
+	offset := nextOffset(time.Duration(r.clockOffset.Load()), sent, time.Now(), date)
+	r.clockOffset.Store(int64(offset))
 	return nil
 }
 

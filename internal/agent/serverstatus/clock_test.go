@@ -35,12 +35,13 @@ func TestMeasureReadsTheDateHeader(t *testing.T) {
 	server.EnableHTTP2 = true
 	server.StartTLS()
 	defer server.Close()
-	c := clock{offset: time.Hour}
-	err := c.measure(t.Context(), "voter", func(string) (*url.URL, http.RoundTripper, error) {
+	r := Reporter{Peers: func(string) (*url.URL, http.RoundTripper, error) {
 		base, err := url.Parse(server.URL)
 		return base, server.Client().Transport, err
-	})
-	if err != nil || c.offset.Abs() > clockTimeout {
-		t.Errorf("offset from the same clock: %v, %v", c.offset, err)
+	}}
+	r.clockOffset.Store(int64(time.Hour))
+	err := r.measureClock(t.Context(), "voter")
+	if offset := time.Duration(r.clockOffset.Load()); err != nil || offset.Abs() > clockTimeout {
+		t.Errorf("offset from the same clock: %v, %v", offset, err)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -40,11 +42,14 @@ type Reporter struct {
 	Peers                      Peers
 	Log                        *slog.Logger
 
-	clock clock
+	clockOffset atomic.Int64 // in nanoseconds
 }
 
 // Run reports until ctx is done.
 func (r *Reporter) Run(ctx context.Context) error {
+	var measuring sync.WaitGroup
+	defer measuring.Wait()
+	measuring.Go(func() { r.compareClocks(ctx) })
 	tick := time.NewTicker(sampleInterval)
 	defer tick.Stop()
 	var lastReport time.Time
@@ -53,9 +58,6 @@ func (r *Reporter) Run(ctx context.Context) error {
 			lastReport = time.Now()
 		} else if ctx.Err() == nil && !errors.Is(err, catalog.ErrUnchanged) {
 			r.Log.Warn("failed to report server status", "err", err)
-		}
-		if err := r.clock.update(ctx, r.View.State(), r.ServerID, r.Peers); err != nil {
-			r.Log.Debug("failed to compare the clock with a voter's", "err", err)
 		}
 		select {
 		case <-tick.C:
@@ -74,8 +76,8 @@ func (r *Reporter) publish(ctx context.Context, sinceLast time.Duration) error {
 	if err != nil {
 		return err
 	}
-	if r.clock.offset != 0 {
-		now.ClockOffset = durationpb.New(r.clock.offset)
+	if offset := r.clockOffset.Load(); offset != 0 {
+		now.ClockOffset = durationpb.New(time.Duration(offset))
 	}
 	st := r.View.State()
 	known := st.Servers.Get(r.ServerID)

@@ -1,6 +1,7 @@
 package apiview
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -14,20 +15,16 @@ import (
 const maxClockSkew = 5 * time.Second
 
 // clockWarnings names the live servers whose clocks differ from the median. The voter with which all servers compare
-// their clocks may itself be wrong.
+// their clocks may itself be wrong. So may the median, as with two servers, which is why the warning names both.
 func clockWarnings(st *catalog.State, servers []*argonv1.Server) (w []Warning) {
-	var live []*argonv1.Server
-	var offsets []time.Duration
-	for _, s := range servers {
-		if placement.Alive(st, s.GetMeta().GetId()) {
-			live, offsets = append(live, s), append(offsets, s.GetClockOffset().AsDuration())
-		}
-	}
-	slices.Sort(offsets)
+	offset := func(s *argonv1.Server) time.Duration { return s.GetClockOffset().AsDuration() }
+	live := slices.DeleteFunc(slices.Clone(servers), func(s *argonv1.Server) bool { return !placement.Alive(st, s.GetMeta().GetId()) })
+	slices.SortStableFunc(live, func(a, b *argonv1.Server) int { return cmp.Compare(offset(a), offset(b)) })
 	for _, s := range live {
-		if skew := (s.GetClockOffset().AsDuration() - offsets[len(offsets)/2]).Abs(); skew > maxClockSkew {
-			w = append(w, About("clock-skew", s, record.Hintf("the clock of server %s differs from the other servers' by %v, "+
-				"which affects certificates, logins and schedules: check its time synchronization", s.GetMeta().GetName(), skew)))
+		median := live[len(live)/2]
+		if skew := (offset(s) - offset(median)).Abs(); skew > maxClockSkew {
+			w = append(w, About("clock-skew", s, record.Hintf("the clocks of servers %s and %s differ by %v, which affects "+
+				"certificates, logins and schedules: check their time synchronization", s.GetMeta().GetName(), median.GetMeta().GetName(), skew)))
 		}
 	}
 	return w
