@@ -462,6 +462,10 @@ func TestSetCluster(t *testing.T) {
 		_, err = call(t, w.cluster.SetCluster, set(&argonv1.Settings{CpuOvercommit: n}, "cpu_overcommit"))
 		wantError(t, err, connect.CodeInvalidArgument, "want 1 to 100")
 	}
+	for _, n := range []uint32{0, 99, 401} {
+		_, err = call(t, w.cluster.SetCluster, set(&argonv1.Settings{MemoryOvercommitPercent: n}, "memory_overcommit_percent"))
+		wantError(t, err, connect.CodeInvalidArgument, "want 100% to 400%")
+	}
 	_, err = call(t, w.cluster.SetCluster, set(nil, "colour"))
 	wantError(t, err, connect.CodeInvalidArgument, `no field "colour"`)
 	for _, s := range []*argonv1.Settings{nil, {Lease: durationpb.New(time.Second)}} {

@@ -100,6 +100,10 @@ const maxCPUOvercommit = 100
 // maxMemoryOvercommit is a percentage.
 const maxMemoryOvercommit = 400
 
+func invalidMemoryOvercommit(percent uint32) error {
+	return ops.Invalidf("invalid memory overcommit %d%% (want %d%% to %d%%)", percent, record.NoMemoryOvercommit, maxMemoryOvercommit)
+}
+
 // minBalanceRate is the lowest rebalancing rate that can be configured, in bytes per second. The
 // minimum rejects a rate that was mistakenly given without a unit.
 const minBalanceRate = 1 << 20
@@ -140,7 +144,7 @@ func checkSettings(set *argonv1.Settings) error {
 		return ops.Invalidf("invalid CPU overcommit %d (want 1 to %d vCPUs per CPU)", n, maxCPUOvercommit)
 	}
 	if n := set.GetMemoryOvercommitPercent(); n != 0 && (n < record.NoMemoryOvercommit || n > maxMemoryOvercommit) {
-		return ops.Invalidf("invalid memory overcommit %d%% (want %d%% to %d%%)", n, record.NoMemoryOvercommit, maxMemoryOvercommit)
+		return invalidMemoryOvercommit(n)
 	}
 	return appops.CheckUnpackedImageLimit(set.GetMaxUnpackedImageBytes())
 }
@@ -291,6 +295,9 @@ func (s Cluster) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest)
 	}
 	if slices.Contains(mask, "cpu_overcommit") && set.GetCpuOvercommit() == 0 {
 		return nil, ops.Invalidf("invalid CPU overcommit 0 (want 1 to %d vCPUs per CPU)", maxCPUOvercommit)
+	}
+	if slices.Contains(mask, "memory_overcommit_percent") && set.GetMemoryOvercommitPercent() == 0 {
+		return nil, invalidMemoryOvercommit(0)
 	}
 	if err := s.checkConsole(ctx, set, mask); err != nil {
 		return nil, err
