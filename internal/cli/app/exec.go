@@ -147,7 +147,7 @@ code. When run from a terminal, it allocates a terminal for the command.`,
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		start.Name, start.Command = args[0], args[1:]
-		code, err := execInApp(ctx, sess, c, start, sess.In)
+		code, err := Exec(ctx, sess, c, start, sess.In)
 		if err == nil && code != 0 {
 			return &command.ExitError{Code: int(code)}
 		}
@@ -174,7 +174,7 @@ have a terminal (run --terminal). It keeps running when you detach with ctrl-].`
 		if output.IsTerminal(sess.In) {
 			typed = &detachReader{sess.In, leave}
 		}
-		_, err := execInApp(ctx, sess, c, start, typed)
+		_, err := Exec(ctx, sess, c, start, typed)
 		return workload.IgnoreDetach(ctx, err)
 	})
 	return cmd
@@ -195,9 +195,9 @@ func (l *detachReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// execInApp runs a command in an app. The command reads its input from the "typed" reader and
+// Exec runs a command in an app. The command reads its input from the "typed" reader and
 // writes to the session's output streams.
-func execInApp(ctx context.Context, sess *session.Session, c *client.Client, start *argonv1.ExecInAppRequest_Start, typed io.Reader) (code int32, err error) {
+func Exec(ctx context.Context, sess *session.Session, c *client.Client, start *argonv1.ExecInAppRequest_Start, typed io.Reader) (code int32, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	in, _ := sess.In.(*os.File)

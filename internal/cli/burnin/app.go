@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/netip"
 	"slices"
 	"strings"
@@ -14,8 +13,10 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	appcmd "github.com/argon-cluster/argon/internal/cli/app"
 	"github.com/argon-cluster/argon/internal/cli/burnin/probe"
 	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
+	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/image"
@@ -136,29 +137,13 @@ func (b *burnIn) call(ctx context.Context, t target, req probe.Request) (res pro
 
 // exec runs a command in an instance, and returns its standard output.
 func (b *burnIn) exec(ctx context.Context, in *argonv1.InstanceOf, command ...string) ([]byte, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := b.api.Apps.ExecInApp(ctx)
-	if err != nil {
-		return nil, err
-	}
+	var out, message bytes.Buffer
 	start := &argonv1.ExecInAppRequest_Start{Name: in.GetApp(), Instance: in.GetNumber(), Command: command}
-	if err := stream.Send(&argonv1.ExecInAppRequest{Start: start}); err != nil && !errors.Is(err, io.EOF) {
-		return nil, err
+	code, err := appcmd.Exec(ctx, &session.Session{Out: &out, Err: &message}, b.api, start, strings.NewReader(""))
+	if err == nil && code != 0 {
+		err = fmt.Errorf("call the probe: %s", strings.TrimSpace(message.String()))
 	}
-	var out, message []byte
-	for {
-		res, err := stream.Receive()
-		out, message = append(out, res.GetOutput()...), append(message, res.GetErrorOutput()...)
-		switch {
-		case err != nil:
-			return nil, err
-		case res.GetEnded() && res.GetCode() != 0:
-			return nil, fmt.Errorf("call the probe: %s", strings.TrimSpace(string(message)))
-		case res.GetEnded():
-			return out, nil
-		}
-	}
+	return out.Bytes(), err
 }
 
 // writeAndVerify makes one probe write a file, and another, or the same, read it back.

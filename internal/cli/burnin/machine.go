@@ -28,8 +28,8 @@ type guest struct {
 	*burnIn
 	target
 	name string
-	// run identifies the guest's probe process, which must survive a checkpoint and a migration.
-	run string
+	// runID identifies the guest's probe process, which must survive a checkpoint and a migration.
+	runID string
 }
 
 // checkMachines runs one machine on each server in turn.
@@ -73,7 +73,7 @@ func (g *guest) boot(ctx context.Context, r *result) error {
 	if g.address, err = addressOf(m); err != nil {
 		return err
 	}
-	g.run, err = g.identify(ctx, g.target)
+	g.runID, err = g.identify(ctx, g.target)
 	return err
 }
 
@@ -96,7 +96,7 @@ func (g *guest) verifyContinued(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if run != g.run {
+	if run != g.runID {
 		return errors.New("the guest has restarted instead of continuing")
 	}
 	_, err = g.call(ctx, g.target, probe.Request{Op: probe.Verify, File: machineFile, Seed: firstSeed})

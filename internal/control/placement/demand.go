@@ -215,7 +215,7 @@ func (t *chooser) free(c *candidate) (cpus uint32, memory uint64) {
 }
 
 func (t *chooser) memoryNeeded(c *candidate) uint64 {
-	if c.kvm && t.native(c) || t.usesXen(c) {
+	if t.accelerated(c) {
 		return t.memory[1]
 	}
 	return t.memory[0]

@@ -90,7 +90,7 @@ func (h *Hypervisor) tryKVM(ctx context.Context, path string) error {
 		return err
 	}
 	if kernel := hostKernel(h.opts.Credential != nil); kernel != "" {
-		if err := bootKernel(ctx, path, kernel, slowdown*kernelProbeTimeout, h.opts.Credential); err != nil {
+		if err := bootKernel(ctx, path, kernel, time.Duration(slowdown)*kernelProbeTimeout, h.opts.Credential); err != nil {
 			return fmt.Errorf("%s exists, but %w", kvmDevice, err)
 		}
 	}
@@ -103,16 +103,16 @@ var errNoProgress = errors.New("the test guest made no progress")
 // with nested virtualization, where KVM can take 30 s for what emulation does in 200 ms. The check
 // is retried because other processes that compete for the CPUs can distort the timing.
 //
-// It also returns the factor by which the host is slower than current hardware, which is at least 1.
-func (h *Hypervisor) checkKVMSpeed(ctx context.Context, path string) (slowdown time.Duration, err error) {
+// slowdown is the factor by which the host is slower than current hardware. It is at least 1.
+func (h *Hypervisor) checkKVMSpeed(ctx context.Context, path string) (slowdown int, err error) {
 	for range 2 {
 		began := time.Now()
 		cpuTime, failure := bootSector(ctx, path, hypervisor.TCG, tcgProbeTimeout, h.opts.Credential)
 		if failure != nil {
 			return 0, failure
 		}
-		slowdown = 1 + cpuTime/usualProbeCPUTime
-		kvmTimeout := min(max(minKVMProbeTimeout, 2*time.Since(began)), slowdown*maxKVMProbeTimeout)
+		slowdown = 1 + int(cpuTime/usualProbeCPUTime)
+		kvmTimeout := min(max(minKVMProbeTimeout, 2*time.Since(began)), time.Duration(slowdown)*maxKVMProbeTimeout)
 		switch _, err = bootSector(ctx, path, hypervisor.KVM, kvmTimeout, h.opts.Credential); {
 		case err == nil:
 			return slowdown, nil
