@@ -117,3 +117,22 @@ func TestExits(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 }
+
+func TestOtherUsersGetNoSecretVariables(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	s, log := newProcesses(t, always), filepath.Join(t.TempDir(), "log")
+	s.opts.Env = []string{"HTTPS_PROXY=http://user:secret@proxy", "TZ=UTC"}
+	start, err := s.Reserve("a")
+	if err == nil {
+		_, err = start(Process{ID: "a", Path: "env", Dir: "/", LogPath: log, User: 12345})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	<-s.Done("a")
+	if got, err := os.ReadFile(log); string(got) != "TZ=UTC\n" {
+		t.Errorf("got the environment %q, %v", got, err)
+	}
+}

@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
+	"slices"
+	"strings"
 	"sync"
 	"syscall"
 
@@ -25,7 +27,7 @@ type Options struct {
 	// Tree provides a cgroup for each process. If it is not usable, process groups are used
 	// instead.
 	Tree *cgroup.Tree
-	// Env is the environment of every process.
+	// Env is the environment of every process. A process with its own user gets only publicVariables of it.
 	Env []string
 	// Allowed returns an error if running processes is currently forbidden. It is called before a
 	// start and again once the process exists, so that a process is killed if permission was
@@ -131,6 +133,7 @@ func (s *Processes) spawn(p Process, one *process) (_ *exec.Cmd, err error) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if p.User != 0 {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: p.User, Gid: p.User, Groups: p.Groups}
+		cmd.Env = publicVariables(cmd.Environ())
 	}
 	if cmd.SysProcAttr.Cloneflags, err = cloneFlags(p.Namespaces); err != nil {
 		return nil, err
@@ -158,6 +161,16 @@ func (s *Processes) spawn(p Process, one *process) (_ *exec.Cmd, err error) {
 		return nil, err
 	}
 	return cmd, nil
+}
+
+// publicVariables returns the part of an environment that a process of another user may see. The rest may hold
+// credentials, such as those of a proxy.
+func publicVariables(env []string) []string {
+	public := []string{"PATH", "TZ", "LANG", "TMPDIR", "LD_LIBRARY_PATH", "QEMU_MODULE_DIR"}
+	return slices.DeleteFunc(env, func(variable string) bool {
+		name, _, _ := strings.Cut(variable, "=")
+		return !slices.Contains(public, name)
+	})
 }
 
 // group creates a process's cgroup. It returns nil if cgroups are unavailable.
