@@ -204,7 +204,14 @@ func (t *Tree) createV2(own, name string) {
 		}
 		*has = write(dir, "cgroup.subtree_control", "+"+controller) == nil
 	}
+	_ = write(leafOf(own, name), "cpu.weight", daemonWeight) // There may be no leaf, or no cpu controller.
 }
+
+// daemonWeight is the CPU weight of the supervisor and the daemon, while all workloads together have 100. Busy guests
+// must not delay the renewal of the lease, or the disk requests of other guests.
+const daemonWeight = "1000"
+
+func leafOf(own, name string) string { return filepath.Join(own, name+"-daemon") }
 
 // limiters maps the name of each cgroup controller that enforces limits to the field of t that
 // records whether the controller is available.
@@ -229,7 +236,7 @@ func moveToLeaf(own, name string) error {
 	if !slices.Equal(pids, []int{os.Getpid()}) {
 		return fmt.Errorf("cannot enable cgroup v2 controllers: cgroup %s contains other processes", own)
 	}
-	leaf := filepath.Join(own, name+"-daemon")
+	leaf := leafOf(own, name)
 	if err := mkdir(leaf); err != nil {
 		return err
 	}
