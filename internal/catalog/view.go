@@ -169,7 +169,7 @@ type kindsWaiter struct {
 }
 
 // Behind returns the time since the last message from the catalog, which bounds the staleness of
-// State. Up to one second is normal, and more in a large cluster (see ScaleTimeout).
+// State. Up to one second is normal, and more in a large cluster (see State.Timeout).
 func (v *View) Behind() time.Duration {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -219,21 +219,8 @@ func (v *View) Run(ctx context.Context) error {
 	}
 }
 
-// ScaleTimeout scales a timeout d, chosen for a small cluster, to a cluster with the given number
-// of servers. Without scaling, thousands of servers could time out on a briefly busy voter, and
-// their retries would keep it overloaded indefinitely.
-func ScaleTimeout(d time.Duration, servers int) time.Duration {
-	const twiceFrom = 1500
-	return d * time.Duration(1+servers/twiceFrom)
-}
-
-// idleTimeout returns the watch idle timeout, scaled to the cluster size.
-func (v *View) idleTimeout() time.Duration {
-	if st := v.State(); st != nil {
-		return ScaleTimeout(v.baseIdleTimeout, st.Servers.Len())
-	}
-	return v.baseIdleTimeout
-}
+// idleTimeout returns the watch idle timeout.
+func (v *View) idleTimeout() time.Duration { return v.State().Timeout(v.baseIdleTimeout) }
 
 // pageTimeout returns the timeout for reading one page of the catalog. It starts short, because a
 // retry may reach a different etcd member.

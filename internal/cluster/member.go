@@ -11,7 +11,6 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -113,8 +112,6 @@ type Member struct {
 
 	opts Options
 	dir  identity.Dir
-	// servers is the last known number of servers in the cluster.
-	servers atomic.Int64
 
 	// setup is locked for the duration of Init, Join, Start and Stop.
 	setup sync.Mutex
@@ -205,7 +202,7 @@ func (m *Member) buildComponents() {
 	}
 	m.Issuer = &certs.Issuer{Session: m.activeSession, Now: o.Now, Log: o.Log}
 	m.Lease = &lease.Holder{
-		Session: m.activeSession, RunID: catalog.NewID(), ServerCount: &m.servers, Now: o.Now, Boottime: o.Boottime, Log: o.Log,
+		Session: m.activeSession, RunID: catalog.NewID(), Now: o.Now, Boottime: o.Boottime, Log: o.Log,
 	}
 	m.Election = &lease.Election{Session: m.activeSession, Lease: m.Lease, Term: m.catalogEtcd.Term, Log: o.Log}
 	m.Maintenance = &maintenance.Runner{
@@ -214,7 +211,7 @@ func (m *Member) buildComponents() {
 	}
 	m.Membership = &membership.Manager{
 		Session: m.activeSession, Identity: m.currentIdentity, SaveEndpoints: m.saveEndpoints, Catalog: &m.catalogEtcd, Apps: &m.appEtcd,
-		SaveDataAddress: m.SaveDataAddress, CatalogConfig: m.etcdConfig, Access: &m.confinement, ServerCount: &m.servers,
+		SaveDataAddress: m.SaveDataAddress, CatalogConfig: m.etcdConfig, Access: &m.confinement,
 		Dir: m.dir, Boottime: o.Boottime, Log: o.Log,
 	}
 	m.Renewer = &certs.Renewer{
@@ -346,7 +343,7 @@ func (m *Member) start(ctx context.Context) (err error) {
 	m.mu.Lock()
 	endpoints := m.endpointsLocked()
 	m.mu.Unlock()
-	cli, err := etcd.NewClient(creds, endpoints, &m.servers, m.Paths)
+	cli, err := etcd.NewClient(creds, endpoints, m.scaleTimeout, m.Paths)
 	if err != nil {
 		return err
 	}
@@ -484,7 +481,7 @@ func (m *Member) NewClient() (*clientv3.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return etcd.NewClient(p.Credentials, p.Client.Endpoints(), &m.servers, m.Paths)
+	return etcd.NewClient(p.Credentials, p.Client.Endpoints(), m.scaleTimeout, m.Paths)
 }
 
 // NewClientFor is like NewClient, but the client acts as the simulated server s. It presents a new
@@ -498,7 +495,7 @@ func (m *Member) NewClientFor(ctx context.Context, s *argonv1.Server) (*clientv3
 	if err != nil {
 		return nil, fmt.Errorf("issue a certificate for server %s: %w", s.GetMeta().GetId(), err)
 	}
-	return etcd.NewClient(creds, p.Client.Endpoints(), &m.servers, nil)
+	return etcd.NewClient(creds, p.Client.Endpoints(), m.scaleTimeout, nil)
 }
 
 // Server reads this server's record.
@@ -561,7 +558,7 @@ func (m *Member) etcdConfig(id *identity.Server) etcd.Config {
 		Dir: m.dir, Data: m.dir.CatalogData(), ClusterID: id.ClusterID, ServerID: id.ServerID,
 		Address: id.Address, Ports: id.Ports, Paths: m.Paths,
 		Peers:     id.ServerID + "=" + identity.URL(id.Address, id.Ports.Peer),
-		Heartbeat: m.opts.Heartbeat, Election: m.opts.Election, Quota: m.opts.CatalogQuota,
+		Heartbeat: m.opts.Heartbeat, Election: m.opts.Election, Quota: m.opts.CatalogQuota, Scale: m.scaleTimeout,
 	}
 	m.confinement.ProtectCatalog(&c)
 	c.Interceptors = append(c.Interceptors, m.opts.Interceptors...)
@@ -602,4 +599,12 @@ func (m *Member) Removed() <-chan struct{} {
 		return p.Credentials.Removed.Done
 	}
 	return nil
+}
+
+// scaleTimeout implements etcd.Scale.
+func (m *Member) scaleTimeout(d time.Duration) time.Duration {
+	if view := m.confinement.View.Load(); view != nil {
+		return view.State().Timeout(d)
+	}
+	return d
 }

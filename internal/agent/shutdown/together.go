@@ -39,7 +39,7 @@ func (c *Coordinator) announceStop(ctx context.Context, guestsStopped bool) bool
 	if c.View.State().Servers.Len() == 1 {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.View.State().Timeout(announceTimeout))
 	defer cancel()
 	err := c.mark(ctx, func(r *argonv1.Server) error {
 		r.Stop = &argonv1.ServerStop{RunId: c.run.DaemonID, GuestsStopped: guestsStopped}
@@ -54,7 +54,7 @@ func (c *Coordinator) announceStop(ctx context.Context, guestsStopped bool) bool
 // awaitOtherStops gives servers that were signaled together with this one time to announce it.
 func (c *Coordinator) awaitOtherStops(ctx context.Context) {
 	others := func(st *catalog.State) bool { return othersStopping(st, c.ServerID) }
-	if !c.await(ctx, signalSkew, others) && (c.catalogSilent(ctx, announceTimeout) || !others(c.View.State())) {
+	if !c.await(ctx, signalSkew, others) && (c.catalogSilent(ctx, c.View.State().Timeout(announceTimeout)) || !others(c.View.State())) {
 		return
 	}
 	c.await(ctx, groupSkew, func(st *catalog.State) bool { return record.ShuttingDown(st.Cluster) })
@@ -84,7 +84,7 @@ func (c *Coordinator) awaitClusterShutdown(ctx context.Context) {
 }
 
 func (c *Coordinator) beginClusterShutdown(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, markTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.View.State().Timeout(markTimeout))
 	defer cancel()
 	first := false
 	cluster, err := c.Store.ChangeCluster(ctx, func(cluster *argonv1.Cluster) {
@@ -107,7 +107,7 @@ func (c *Coordinator) shuttingDown() bool { return record.ShuttingDown(c.View.St
 // early if there is no shutdown, or no quorum to advance it.
 func (c *Coordinator) awaitOrderedStop(ctx context.Context) {
 	for c.shuttingDown() && hasActiveWorkloads(c.View.State(), c.ServerID) {
-		if c.catalogSilent(ctx, orderTimeout) || backoff.Sleep(ctx, shutdownRiskPoll) != nil {
+		if c.catalogSilent(ctx, c.View.State().Timeout(orderTimeout)) || backoff.Sleep(ctx, shutdownRiskPoll) != nil {
 			return
 		}
 	}

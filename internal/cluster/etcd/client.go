@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -59,12 +58,12 @@ const keepAliveTime = 10 * time.Second
 
 const pingTimeout = 3 * time.Second
 
-// NewClient creates an etcd client that fails over between the endpoints. The servers argument
-// holds the number of servers in the cluster, and may be nil. If paths is not nil, the client also
+// NewClient creates an etcd client that fails over between the endpoints. scale may be nil.
+// If paths is not nil, the client also
 // fails over between the two addresses of each endpoint.
-func NewClient(creds *pki.Credentials, endpoints []string, servers *atomic.Int64, paths *multipath.Monitor) (*clientv3.Client, error) {
+func NewClient(creds *pki.Credentials, endpoints []string, scale Scale, paths *multipath.Monitor) (*clientv3.Client, error) {
 	config := creds.UnconfinedClientTLS() // A confined server must not pose as etcd.
-	silence := &silenceWatch{config: config, servers: servers, paths: paths, delay: probeDelay, timeout: probeTimeout}
+	silence := &silenceWatch{config: config, scale: scale, paths: paths, delay: probeDelay, timeout: probeTimeout}
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints:            endpoints,
 		TLS:                  config,

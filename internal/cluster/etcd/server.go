@@ -66,6 +66,8 @@ type Config struct {
 	// Joining is set if the member joins an existing cluster.
 	Joining             bool
 	Heartbeat, Election time.Duration
+	// Scale adapts the detection of stalls to the cluster.
+	Scale Scale
 	// Quota is the catalog's quota in bytes.
 	Quota int64
 	// Interceptors authorize the requests of other servers. If it is empty, all requests are
@@ -130,6 +132,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, c.Interceptors...)
 	isCatalog := c.Services != nil
 	stalls := newStallGuard(isCatalog)
+	stalls.scale = c.Scale
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions,
 		grpc.ChainUnaryInterceptor(stalls.unary), grpc.ChainStreamInterceptor(stalls.stream))
 	txnChain := []grpc.UnaryServerInterceptor{queueWrites(), endLostTxns(&started)}

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/multipath"
 )
 
@@ -31,21 +30,21 @@ const (
 // server completes the TLS handshake regardless of the state of its disk.
 type silenceWatch struct {
 	config *tls.Config
-	// servers points to the number of servers in the cluster. If it is nil, the cluster is assumed
-	// to be small.
-	servers *atomic.Int64
+	scale  Scale
 	// paths chooses between the addresses of a server. It may be nil.
 	paths *multipath.Monitor
 	// delay and timeout are probeDelay and probeTimeout, except in tests.
 	delay, timeout time.Duration
 }
 
-// scaled scales a duration to the size of the cluster.
-func (w *silenceWatch) scaled(d time.Duration) time.Duration {
-	if w.servers == nil {
+// Scale is catalog.State.Timeout for the last known state of the catalog. A nil Scale changes nothing.
+type Scale func(time.Duration) time.Duration
+
+func (s Scale) of(d time.Duration) time.Duration {
+	if s == nil {
 		return d
 	}
-	return catalog.ScaleTimeout(d, int(w.servers.Load()))
+	return s(d)
 }
 
 // dial is a gRPC dialer. The connection that it returns is closed automatically if the server
@@ -64,7 +63,7 @@ func (w *silenceWatch) dial(ctx context.Context, address string) (net.Conn, erro
 
 // alive reports whether the server at address completes a TLS handshake.
 func (w *silenceWatch) alive(ctx context.Context, address string) bool {
-	ctx, cancel := context.WithTimeout(ctx, w.scaled(w.timeout))
+	ctx, cancel := context.WithTimeout(ctx, w.scale.of(w.timeout))
 	defer cancel()
 	conn, err := (&tls.Dialer{Config: w.config}).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -103,7 +102,7 @@ func (c *watchedConn) Write(p []byte) (int, error) {
 	c.sent = true
 	if !c.unanswered && !c.closed {
 		c.unanswered = true
-		c.timer.Reset(c.watch.scaled(c.watch.delay))
+		c.timer.Reset(c.watch.scale.of(c.watch.delay))
 	}
 	c.mu.Unlock()
 	return c.Conn.Write(p)
@@ -158,7 +157,7 @@ func (c *watchedConn) rearm() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.unanswered && c.sent && !c.closed {
-		c.timer.Reset(c.watch.scaled(c.watch.delay))
+		c.timer.Reset(c.watch.scale.of(c.watch.delay))
 		return
 	}
 	c.unanswered = false

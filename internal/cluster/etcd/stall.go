@@ -50,6 +50,7 @@ type raftMember interface {
 type stallGuard struct {
 	// repeatableTxns is set if the clients can determine the outcome of an interrupted transaction.
 	repeatableTxns bool
+	scale          Scale
 	// calls tracks the probes and the requests, which must end before etcd closes its database.
 	calls sync.WaitGroup
 
@@ -82,7 +83,7 @@ func (g *stallGuard) run(ctx context.Context, member raftMember, onlyVoter func(
 				_ = backoff.Sleep(ctx, leaderRetryInterval)
 				continue
 			}
-		case <-time.After(stallCheckInterval):
+		case <-time.After(g.scale.of(stallCheckInterval)):
 			if member.AppliedIndex() == applied && !onlyVoter() {
 				if failedChecks++; failedChecks >= stallChecks && g.setStalled(true) {
 					log.Warn("etcd has stalled on its disk or on the network; redirecting requests to other voters",

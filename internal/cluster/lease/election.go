@@ -87,7 +87,7 @@ func (e *Election) Lead(ctx context.Context, view *catalog.View, fn func(context
 		case errLog.Report(ctx, err):
 		case won > 0:
 			claimed = max(claimed, term)
-			if err := e.runAsLeader(ctx, p, lease, won, fn); err != nil && ctx.Err() == nil {
+			if err := e.runAsLeader(ctx, p, view, lease, won, fn); err != nil && ctx.Err() == nil {
 				e.Log.Warn("leader loop failed; stepping down", "err", err)
 				term, _ = e.Term() // Read the term again, because etcd still reported the previous term at the time of the election.
 				claimed, pause = max(claimed, term), stepDownDelay
@@ -126,8 +126,8 @@ type leaderRecord struct {
 
 // readLeader reads the leader key with a quorum read. A serializable read would be cheaper, but
 // etcd panics if it receives one just after it has stopped.
-func readLeader(ctx context.Context, p *etcd.Session) (leaderRecord, error) {
-	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
+func readLeader(ctx context.Context, p *etcd.Session, timeout time.Duration) (leaderRecord, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	res, err := p.Client.Get(ctx, LeaderKey)
 	if err != nil {
@@ -147,7 +147,8 @@ func readLeader(ctx context.Context, p *etcd.Session) (leaderRecord, error) {
 func Campaign(
 	ctx context.Context, p *etcd.Session, view *catalog.View, lease clientv3.LeaseID, claim bool,
 ) (won int64, err error) {
-	l, err := readLeader(ctx, p)
+	timeout := view.State().Timeout(campaignTimeout)
+	l, err := readLeader(ctx, p, timeout)
 	if err != nil {
 		return 0, err
 	}
@@ -157,7 +158,7 @@ func Campaign(
 	if !free && !claim && !isConfined(view.State(), l.serverID) {
 		return 0, awaitChange(ctx, p, l)
 	}
-	ctx, cancel := context.WithTimeout(ctx, campaignTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	res, err := p.Client.Txn(ctx).
 		If(clientv3.Compare(clientv3.ModRevision(LeaderKey), "=", l.since)).
@@ -200,13 +201,15 @@ func awaitChange(ctx context.Context, p *etcd.Session, l leaderRecord) error {
 
 // runAsLeader runs fn until this server loses either its lease or the leadership. The "won"
 // argument is the etcd revision at which the server became the leader.
-func (e *Election) runAsLeader(ctx context.Context, p *etcd.Session, lease clientv3.LeaseID, won int64, fn func(context.Context) error) error {
+func (e *Election) runAsLeader(
+	ctx context.Context, p *etcd.Session, view *catalog.View, lease clientv3.LeaseID, won int64, fn func(context.Context) error,
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
 	defer cancel()
 	watchers.Go(func() { defer cancel(); e.Lease.whileHeld(ctx, lease) })
-	watchers.Go(func() { defer cancel(); whileLeading(ctx, p, won) })
+	watchers.Go(func() { defer cancel(); whileLeading(ctx, p, view, won) })
 	e.Log.Info("became cluster leader")
 	defer e.Log.Info("no longer cluster leader")
 	if err := fn(ctx); ctx.Err() == nil {
@@ -217,9 +220,9 @@ func (e *Election) runAsLeader(ctx context.Context, p *etcd.Session, lease clien
 
 // whileLeading blocks until this server loses the leadership or ctx is done. The "won" argument is
 // the etcd revision at which the server became the leader.
-func whileLeading(ctx context.Context, p *etcd.Session, won int64) {
+func whileLeading(ctx context.Context, p *etcd.Session, view *catalog.View, won int64) {
 	for ctx.Err() == nil {
-		l, err := readLeader(ctx, p)
+		l, err := readLeader(ctx, p, view.State().Timeout(campaignTimeout))
 		if err == nil && l.since != won {
 			return
 		}
@@ -267,6 +270,6 @@ func (e *Election) LeaderID(ctx context.Context) string {
 	if err != nil {
 		return ""
 	}
-	l, _ := readLeader(ctx, p) // After an error the leader is unknown.
+	l, _ := readLeader(ctx, p, campaignTimeout) // After an error the leader is unknown.
 	return l.serverID
 }

@@ -112,12 +112,9 @@ func (g *Gate) Run(ctx context.Context, view *catalog.View) error {
 // to a voter that is still stalled while the others have quorum.
 const firstSyncTimeout, maxSyncTimeout = time.Second, time.Minute
 
-// syncWithin synchronizes the view with a timeout that is scaled to the size of the cluster.
+// syncWithin synchronizes the view with a timeout that is scaled to the cluster.
 func syncWithin(ctx context.Context, view *catalog.View, timeout time.Duration) error {
-	if st := view.State(); st != nil {
-		timeout = catalog.ScaleTimeout(timeout, st.Servers.Len())
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, view.State().Timeout(timeout))
 	defer cancel()
 	return view.Sync(ctx)
 }

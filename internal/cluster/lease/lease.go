@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -32,8 +31,6 @@ type Holder struct {
 	Session func() (*etcd.Session, error)
 	// RunID identifies this run of the daemon in the server's lease.
 	RunID string
-	// ServerCount is the last known number of servers in the cluster.
-	ServerCount *atomic.Int64
 	// Now is the wall clock.
 	Now func() time.Time
 	// Boottime is the clock on which lease deadlines are measured.
@@ -176,7 +173,12 @@ func (h *Holder) Keep(ctx context.Context, view *catalog.View, limit func(until 
 		}
 		return timesOf(p.Cluster.GetSettings())
 	}
-	k.servers = func() int { return int(h.ServerCount.Load()) }
+	k.servers = func() int {
+		if st := view.State(); st != nil {
+			return st.Servers.Len()
+		}
+		return 0
+	}
 	k.run(ctx)
 	return nil
 }
@@ -219,18 +221,20 @@ func (h *Holder) Hold(ctx context.Context, d time.Duration, onRenewed func(until
 		return err
 	}
 	times := timesOf(p.Cluster.GetSettings())
+	timeout := max(holdTimeout, times.ttl/3)
 	// Extend only the TTL. The safety margin stays the same, because the time needed to stop guests
 	// does not depend on the TTL. Never use a TTL that is shorter than one used before, because the
 	// lease could then expire before the guests are stopped.
 	times.ttl = h.lease.recordTTL(max(times.ttl, d.Round(time.Second)))
 	k := h.newRenewer(p, times, onRenewed)
-	ctx, cancel := context.WithTimeout(ctx, holdTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	_, err = k.grant(ctx)
 	return err
 }
 
-// holdTimeout limits how long a daemon that is about to restart waits for its lease to be extended.
+// holdTimeout limits how long a daemon that is about to restart waits for its lease to be extended. A longer lease
+// leaves more time.
 const holdTimeout = time.Second
 
 type leaseRenewer struct {

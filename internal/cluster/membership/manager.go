@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -46,9 +45,7 @@ type Manager struct {
 	CatalogConfig func(*identity.Server) etcd.Config
 	// Access authorizes and limits the requests to the catalog etcd and the app etcd.
 	Access *access.Policy
-	// ServerCount is the last known number of servers in the cluster.
-	ServerCount *atomic.Int64
-	Dir         identity.Dir
+	Dir    identity.Dir
 	// Boottime is the monotonic clock.
 	Boottime func() time.Duration
 	Log      *slog.Logger
@@ -86,7 +83,6 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 		if st, changes := feed.Take(); st == nil && chans.IsClosed(p.Credentials.Removed.Done) {
 			return p.CheckMembership(nil)
 		} else if st != nil {
-			m.ServerCount.Store(int64(st.Servers.Len()))
 			serversChanged = serversChanged || changes.Any(catalog.KindServer)
 			own := st.Servers.Get(p.Identity.ServerID)
 			if chans.IsClosed(p.Credentials.Removed.Done) { // A removed server's view receives no more updates.

@@ -1,0 +1,27 @@
+package catalog
+
+import (
+	"time"
+
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// ScaleTimeout scales a timeout d, chosen for a small cluster, to a cluster with the given number
+// of servers. Without scaling, thousands of servers could time out on a briefly busy voter, and
+// their retries would keep it overloaded indefinitely.
+func ScaleTimeout(d time.Duration, servers int) time.Duration {
+	const twiceFrom = 1500
+	return d * time.Duration(1+servers/twiceFrom)
+}
+
+// Timeout scales a timeout d, chosen for a small cluster with the default lease, to this cluster. An administrator
+// lengthens the lease because servers or links are slow, and a request that always timed out on them would never
+// succeed. Timeout returns d if st is nil.
+func (st *State) Timeout(d time.Duration) time.Duration {
+	if st == nil {
+		return d
+	}
+	const twiceFrom, maxFactor = 10 * time.Second, 10
+	forLease := d * min(1+record.Lease(st.Cluster.GetSettings())/twiceFrom, maxFactor)
+	return max(forLease, ScaleTimeout(d, st.Servers.Len()))
+}
