@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -46,6 +47,9 @@ func (a *Agent) Connect(ctx context.Context, volumeID string) (*volume.Connectio
 func (a *Agent) Promise(ctx context.Context, volumeID string, d time.Duration) error {
 	return a.volumes.Promise(ctx, volumeID, d)
 }
+
+// MemoryInUse returns the memory usage in bytes that the guest of a machine has reported, or 0.
+func (a *Agent) MemoryInUse(m *argonv1.Machine) uint64 { return a.machines.MemoryInUse(m) }
 
 // Thawed sets the clock of a machine's guest after the supervisor has thawed the guest.
 func (a *Agent) Thawed(machineID string) { a.machines.Thawed(machineID) }

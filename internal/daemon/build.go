@@ -271,13 +271,13 @@ func (s *server) newPorts(m *memberParts) *network.Ports {
 
 // newTransport constructs the component that transfers guest state to other servers.
 func (s *server) newTransport(m *memberParts) *transport.Transport {
-	return transport.New(transport.Options{
+	return &transport.Transport{
 		Dial: func(ctx context.Context, serverID string) (net.Conn, error) {
 			return m.peers.DialData(ctx, serverID, transport.ALPN)
 		},
 		Awaits: func(ctx context.Context, from, guestID string) error { return m.agent.Awaits(ctx, from, guestID) },
 		Dir:    s.paths.machine, Log: s.Log,
-	})
+	}
 }
 
 func (s *server) candidate() leadership.Candidate {
@@ -286,7 +286,8 @@ func (s *server) candidate() leadership.Candidate {
 
 func (s *server) newMeter(m *memberParts, volumes *metrics.Volumes) *meter.Meter {
 	domains, _ := s.xen.(hypervisor.Accountant)
-	return meter.New(m.serverID, s.guests, domains, m.view.State, volumes)
+	guestMemory := func(of *argonv1.Machine) uint64 { return m.agent.MemoryInUse(of) }
+	return meter.New(m.serverID, s.guests, domains, m.view.State, volumes, guestMemory)
 }
 
 // newReporter constructs the component that keeps this server's record up to date.
@@ -332,7 +333,6 @@ func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 
 // close closes the components that do not stop with their context.
 func (m *memberParts) close(log *slog.Logger) {
-	m.transport.Close()
 	m.apps.Close()
 	m.peers.Close()
 	m.repositories.Close()

@@ -73,6 +73,8 @@ type Spec struct {
 	Model Model
 	// Networks lists the network interfaces. If it is empty, the guest gets one default interface.
 	Networks []Network
+	// MigrationConnections is the number of connections over which Receiver.Receive expects the guest. Zero means 1.
+	MigrationConnections int
 	// Ports are forwarded to the first interface.
 	Ports []Port
 	// Dir is the guest's private directory, which must exist. It holds the guest's sockets and
@@ -218,10 +220,12 @@ type Network struct {
 	NIC NIC
 	// BootROM enables network boot (PXE) from this interface.
 	BootROM bool
-	// Device is the open TAP device of a Tap interface. The caller keeps ownership of the file, and
-	// closes it once the interface is attached to the guest. The TAP device then disappears when
-	// the guest exits.
-	Device *os.File `json:"-"`
+	// Queues are the open queues of the TAP device of a Tap interface. The guest sees their number. The caller keeps
+	// ownership of the files, and closes them once the interface is attached to the guest. The TAP device then
+	// disappears when the guest exits.
+	Queues []*os.File `json:"-"`
+	// VhostNet lets the host's kernel process the packets of a virtio Tap interface, if it can.
+	VhostNet bool
 	// MTU is advertised to the guest. Zero selects the default.
 	MTU int
 	// The following fields apply only to Veth interfaces. With other kinds of interface, the guest

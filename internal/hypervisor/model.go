@@ -31,6 +31,8 @@ type Model struct {
 	Watchdog bool
 	// Balloon adds a device through which the guest returns its free memory to the host.
 	Balloon bool
+	// Revision is Hardware.revision. A driver applies a newer default only from the revision that introduced it.
+	Revision uint32
 	// HyperV adds Hyper-V enlightenments under KVM.
 	HyperV bool
 	// Nested lets a guest that has the HostProcessor run its own hypervisor.

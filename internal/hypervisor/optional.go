@@ -103,19 +103,20 @@ type Receiver interface {
 	Receive(ctx context.Context, spec Spec) (Guest, error)
 }
 
-// IncomingSocket returns the path of the Unix socket on which a guest accepts a single incoming
-// migration connection.
+// IncomingSocket returns the path of the Unix socket on which a guest accepts the connections
+// of an incoming migration.
 func IncomingSocket(dir string) string { return filepath.Join(dir, "incoming.sock") }
 
 // Migrator is a Guest that supports outgoing live migration.
 type Migrator interface {
-	// Send copies the guest's state over conn while the guest keeps running. It returns nil once
+	// Send copies the guest's state over conns while the guest keeps running. It returns nil once
 	// the guest is paused and only the final pass over memory remains. If Send fails or ctx is
 	// canceled, the guest keeps running.
 	//
-	// The Migrator owns conn and the transfer's resources until Finish or StopSending is called.
+	// There must be as many connections as the destination's Spec.MigrationConnections. The Migrator
+	// closes them when the transfer ends. The caller may close them to interrupt the transfer.
 	// The progress callback is called periodically, and at least once.
-	Send(ctx context.Context, conn net.Conn, progress func(Transfer)) error
+	Send(ctx context.Context, conns []net.Conn, progress func(Transfer)) error
 	// Finish sends the state that remains after Send, and returns once the destination has all of
 	// the state. The source guest then stays paused until Resume is called. If Finish fails, the
 	// source guest might already be running again.
@@ -269,6 +270,13 @@ type GuestAgent interface {
 	// because the guest's clock stops while the guest is paused. SetClock returns ErrNoAgent if no
 	// agent responds.
 	SetClock(ctx context.Context) error
+}
+
+// MemoryReporter is a Guest whose operating system may report its memory usage.
+type MemoryReporter interface {
+	// MemoryInUse returns the bytes that the guest cannot make available, which excludes its page cache. The figure
+	// is not trusted. It is 0 if the guest has not reported recently.
+	MemoryInUse(ctx context.Context) (uint64, error)
 }
 
 // Freezer is a Guest whose file systems can be frozen.

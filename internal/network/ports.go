@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/splice"
 )
 
 // Publication is the desired state of one published port: traffic to Port on any server's address
@@ -335,7 +337,7 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 		select {
 		case l.ports.accepted <- struct{}{}:
 		default:
-			reset(conn)
+			splice.Reset(conn)
 			continue
 		}
 		l.done.Go(func() {
@@ -349,12 +351,12 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 func (l *listener) forward(ctx context.Context, conn net.Conn) {
 	ctx, guest, end := l.awaitBackend(ctx, conn.RemoteAddr())
 	if guest == nil {
-		reset(conn)
+		splice.Reset(conn)
 		return
 	}
 	defer end()
 	tolerateOutages(conn, guest)
-	spliceUntil(ctx, conn, guest)
+	splice.Join(ctx, conn, guest)
 }
 
 // dialBackend connects to one of the port's backends. The returned connection is nil if no backend
@@ -447,7 +449,7 @@ func (p *Ports) ServeTunnel(ctx context.Context, conn net.Conn) {
 		splicePackets(ctx, &packetStream{Conn: conn}, guest)
 		return
 	}
-	spliceUntil(ctx, conn, guest)
+	splice.Join(ctx, conn, guest)
 }
 
 // acceptTunnel reads a tunnel's header and connects to the guest. On success, it has acquired a
@@ -486,14 +488,4 @@ func (p *Ports) acceptTunnel(ctx context.Context, conn net.Conn) (guest net.Conn
 		return nil, target, err
 	}
 	return guest, target, nil
-}
-
-// spliceUntil is like splice, but resets both connections when ctx is done.
-func spliceUntil(ctx context.Context, a, b net.Conn) {
-	stop := context.AfterFunc(ctx, func() {
-		reset(a)
-		reset(b)
-	})
-	defer stop()
-	splice(a, b)
 }

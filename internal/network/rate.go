@@ -127,3 +127,6 @@ func (c *limitedConn) Close() error {
 func (c *limitedConn) CloseWrite() error {
 	return c.Conn.(interface{ CloseWrite() error }).CloseWrite()
 }
+
+// NetConn lets splice.Reset reach the underlying connection.
+func (c *limitedConn) NetConn() net.Conn { return c.Conn }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"github.com/argon-cluster/argon/internal/host/splice"
 )
 
 // pair returns both ends of a TCP connection.
@@ -94,7 +96,7 @@ func TestRateIsEnforced(t *testing.T) {
 func TestRateEndsWithItsConnection(t *testing.T) {
 	for name, end := range map[string]func(net.Conn){
 		"closed": func(c net.Conn) { _ = c.Close() },
-		"reset":  reset,
+		"reset":  splice.Reset,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := &rates{limit: func(string) uint64 { return 1 }}

@@ -35,7 +35,7 @@ cp "$busybox" "$init/bin/busybox"
 "$here/workload.sh" "$init"
 ln -s ../bin/busybox "$init/bin/sh"
 
-modules=(virtio_pci virtio_blk virtio_net virtio_mem af_packet button evdev efivarfs)
+modules=(virtio_pci virtio_blk virtio_net virtio_mem virtio_balloon af_packet button evdev efivarfs)
 mib=24
 if [[ ${2-} == nfs ]]; then
 	modules+=(nfsv4)

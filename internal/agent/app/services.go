@@ -3,7 +3,6 @@ package app
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -118,7 +117,7 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 	serving.Go(credential.Keep(ctx, dir, log, func(ctx context.Context) (time.Time, error) { return s.renewCertificate(ctx, dir, instanceID) }))
 	service.Stop = func() { cancel(); serving.Wait() }
 	for name, serve := range sockets {
-		socket, err := listenPublic(filepath.Join(dir, name))
+		socket, err := nofollow.Listen(filepath.Join(dir, name))
 		if err != nil {
 			service.Stop()
 			return containerdriver.Service{}, err
@@ -143,19 +142,4 @@ func identify(st *catalog.State, c *argonv1.Machine) services.Instance {
 		who.Instances = len(apps.Slots(st, g))
 	}
 	return who
-}
-
-// listenPublic creates a Unix socket that any process with access to the path may connect to.
-func listenPublic(path string) (net.Listener, error) {
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // left by the previous daemon
-		return nil, err
-	}
-	socket, err := net.Listen("unix", path)
-	if err != nil {
-		return nil, err
-	}
-	if err := nofollow.ChmodSocket(path, 0o666); err != nil {
-		return nil, errors.Join(err, socket.Close())
-	}
-	return socket, nil
 }

@@ -35,6 +35,7 @@ func (mon *monitor) pollGuestAgent(ctx context.Context, g *guest) {
 			mon.setClock(ctx, g, talker, after)
 		case <-time.After(pause):
 		}
+		mon.readMemoryInUse(ctx, g)
 		found, err := talker.Info(ctx)
 		info := &argonv1.GuestInfo{Hostname: found.Hostname, Os: found.OS, Addresses: found.Addresses}
 		switch {
@@ -53,6 +54,27 @@ func (mon *monitor) pollGuestAgent(ctx context.Context, g *guest) {
 			mon.table.update(func() { g.info = info })
 		}
 	}
+}
+
+func (mon *monitor) readMemoryInUse(ctx context.Context, g *guest) {
+	if reporter, ok := g.handle.(hypervisor.MemoryReporter); ok {
+		ctx, cancel := context.WithTimeout(ctx, agentProbeTicks*mon.Tick)
+		defer cancel()
+		bytes, _ := reporter.MemoryInUse(ctx) // After an error, the figure is unknown.
+		g.memoryInUse.Store(bytes)
+	}
+}
+
+// MemoryInUse returns the last result of hypervisor.MemoryReporter for the guest of a machine, or 0.
+func (rc *Reconciler) MemoryInUse(m *argonv1.Machine) uint64 {
+	rc.table.mu.Lock()
+	defer rc.table.mu.Unlock()
+	if local := rc.table.machines[m.GetMeta().GetId()]; local != nil {
+		if g := local.guests[m.GetAssignment().GetEpoch()]; g != nil {
+			return g.memoryInUse.Load()
+		}
+	}
+	return 0
 }
 
 // guestPause describes a pause during which the guest's clock was stopped. The "machine" field

@@ -45,8 +45,8 @@ func (l *launcher) connect(m *argonv1.Machine, d *argonv1.Device, kind hyperviso
 // failed to start.
 func closeDevices(networks ...hypervisor.Network) {
 	for _, n := range networks {
-		if n.Device != nil {
-			_ = n.Device.Close()
+		for _, queue := range n.Queues {
+			_ = queue.Close()
 		}
 		if n.Drop != nil {
 			n.Drop()

@@ -16,7 +16,7 @@ type fakeNetworks func(networkID string) (*os.File, error)
 
 func (f fakeNetworks) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface, _ hypervisor.NetworkKind) (hypervisor.Network, error) {
 	device, err := f(i.GetNetworkId())
-	return hypervisor.Network{Kind: hypervisor.Tap, MAC: i.GetMac(), Device: device}, err
+	return hypervisor.Network{Kind: hypervisor.Tap, MAC: i.GetMac(), Queues: []*os.File{device}}, err
 }
 
 func (f fakeNetworks) Release(*argonv1.Machine) error { return nil }

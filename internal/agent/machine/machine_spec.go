@@ -77,7 +77,7 @@ func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hype
 		ID: g.id, Name: m.GetMeta().GetName(), CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()),
 		Acceleration: g.acceleration, Limits: limitsOf(m), Ports: ports, Dir: dir, Firmware: hypervisor.Firmware(record.FormatEnum(m.GetSpec().GetFirmware())),
 		Generation: m.GetRun().GetGenerationId(), Container: containerOf(l.View.State(), m),
-		MachineVersion: m.GetMachineVersion(), UUID: record.SystemUUID(m),
+		MachineVersion: m.GetMachineVersion(), UUID: record.SystemUUID(m), MigrationConnections: hardware.MigrationConnections(m),
 	}
 	g.ports.set, g.secrets.notified = portsOf(m), secretsOf(m)
 	g.hardware.reported = l.initialDiskSizes(m)

@@ -82,6 +82,11 @@ func inTransit(g guestSeen) bool {
 	return g.phase.is == arriving || handsOver(g)
 }
 
+// longSwitchover reports whether the last step of an outgoing migration has paused the guest for too long to hide.
+func longSwitchover(g guestSeen) bool {
+	return g.longPause && (g.status.State == hypervisor.Switchover || g.status.State == hypervisor.Migrated)
+}
+
 // handsOver reports whether a guest has released its disks for a migration. It returns false if the
 // guest's process is halted (stopped by a signal). Such a guest can neither finish nor cancel the
 // migration, so it is killed like any other halted guest.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"sync"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/workload"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 // This file executes the steps that migrate.go chooses.
@@ -103,12 +105,14 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 	// state. An abort must therefore close the connection before it sends QEMU a command.
 	connCtx, closeConn := context.WithCancelCause(ctx)
 	defer closeConn(nil)
-	conn, err := mg.transport.Open(connCtx, mig.GetToServerId(), GuestID(m.GetMeta().GetId(), mig.GetEpoch()))
-	if err != nil {
-		return err
+	conns, target := make([]net.Conn, hardware.MigrationConnections(m)), GuestID(m.GetMeta().GetId(), mig.GetEpoch())
+	for i := range conns {
+		if conns[i], err = mg.transport.Open(connCtx, mig.GetToServerId(), target); err != nil {
+			return err
+		}
 	}
 	progress, stop := mg.reportProgress(ctx, m)
-	err = migrator.Send(ctx, conn, progress)
+	err = migrator.Send(ctx, conns, progress)
 	stop()
 	if err != nil {
 		return err
@@ -140,7 +144,8 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 func (mg *migrations) switchOver(
 	ctx context.Context, m *argonv1.Machine, g *guest, migrator hypervisor.Migrator,
 ) (sent hypervisor.Transfer, err error) {
-	if err := mg.table.enter(ctx, g, disksReleased, "", func() { g.status.State = hypervisor.Switchover }); err != nil {
+	notePause := func() { g.status.State, g.statusSince = hypervisor.Switchover, mg.Now() }
+	if err := mg.table.enter(ctx, g, disksReleased, "", notePause); err != nil {
 		return sent, err
 	}
 	if err := mg.volumes.AwaitDetached(ctx, m.GetSpec().GetVolumeIds()); err != nil {

@@ -19,7 +19,7 @@ const (
 	// diskWaitGrace is how long a guest's disk may be blocked before its machine is reported as
 	// paused. It is long enough for a failed replica to be detected.
 	diskWaitGrace = 2 * time.Second
-	// briefPause is how long a checkpoint may pause a guest before its machine is reported as paused.
+	// briefPause is how long a checkpoint or a migration may pause a guest before its machine is reported as paused.
 	briefPause = 5 * time.Second
 	// resumeInterval is how often a guest that is paused by a full disk is resumed.
 	resumeInterval = 10 * time.Second

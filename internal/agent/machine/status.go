@@ -63,7 +63,7 @@ func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool
 	if len(seen.guests) > 0 {
 		// A guest that has exited or belongs to another epoch is about to be reaped or killed.
 		g := seen.guests[0]
-		if g.exited || g.epoch != m.GetAssignment().GetEpoch() || !g.adopted || inTransit(g) || beingSent(m, g) {
+		if g.exited || g.epoch != m.GetAssignment().GetEpoch() || !g.adopted || inTransit(g) && !longSwitchover(g) || beingSent(m, g) {
 			return observation{}, false
 		}
 		if !allowed && m.GetStatus().GetBeforeLoss() != nil {
@@ -115,6 +115,8 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 	switch {
 	case record.ToSuspend(m):
 		o.state = stateSuspending
+	case longSwitchover(g):
+		o.state, o.reason = statePaused, "its live migration is finishing"
 	case g.isSaving() && g.longPause:
 		o.state, o.reason = statePaused, "its memory is being saved"
 	case g.isSaving():

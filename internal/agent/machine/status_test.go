@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
 // A guest that outlives the loss of its server's lease is not reported as a new start.
@@ -40,11 +41,18 @@ func TestCrashCountEndsAfterLongRun(t *testing.T) {
 	}
 }
 
-func TestOnlyLongPauseOfCheckpointIsReported(t *testing.T) {
-	for long, want := range map[bool]argonv1.MachineState{false: stateRunning, true: statePaused} {
-		g := guestSeen{longPause: long, phase: guestPhase{is: saving}}
-		if got := observeGuest(placed(wantRunning), g, disksSeen{}).state; got != want {
-			t.Errorf("long pause %v: got %v, want %v", long, got, want)
+func TestOnlyLongPausesAreReported(t *testing.T) {
+	m := placed(wantRunning)
+	for cause, g := range map[string]guestSeen{
+		"checkpoint": {phase: guestPhase{is: saving}},
+		"migration":  {phase: guestPhase{is: handingOver}, status: hypervisor.Status{State: hypervisor.Switchover}},
+	} {
+		g.adopted, g.epoch = true, m.GetAssignment().GetEpoch()
+		for _, g.longPause = range []bool{false, true} {
+			got, _ := observe(m, m.GetAssignment().GetServerId(), machineSeen{guests: []guestSeen{g}}, true)
+			if (got.state == statePaused) != g.longPause {
+				t.Errorf("%s, long pause %v: got %v", cause, g.longPause, got.state)
+			}
 		}
 	}
 }

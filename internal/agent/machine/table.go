@@ -3,6 +3,7 @@ package machine
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -93,6 +94,8 @@ type guest struct {
 	changing chan struct{}
 	// pauses passes the most recent pause to the goroutine that sets the guest's clock.
 	pauses chan guestPause
+	// memoryInUse is the last figure that the guest has reported, in bytes.
+	memoryInUse atomic.Uint64
 	guestSeen
 }
 

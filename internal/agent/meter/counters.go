@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/procfs"
 	"github.com/prometheus/procfs/blockdevice"
 
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/history"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
@@ -32,8 +33,11 @@ func (w *Meter) Counters(ctx context.Context) (map[string]history.Counters, erro
 	}
 	used, err := w.readGuests(ctx)
 	for id, u := range used {
-		if st.Machines.Get(id).GetAssignment().GetServerId() == w.serverID {
-			all[id] = w.workloadCounters(id, u, devices)
+		if m := st.Machines.Get(id); m.GetAssignment().GetServerId() == w.serverID {
+			c := w.workloadCounters(id, u, devices)
+			reported := min(w.guestMemory(m), record.EffectiveHardware(m).GetMemoryBytes())
+			c.MemoryBytes = cmp.Or(reported, c.HostMemoryBytes)
+			all[id] = c
 		}
 	}
 	return all, errors.Join(serverErr, err)
@@ -41,7 +45,7 @@ func (w *Meter) Counters(ctx context.Context) (map[string]history.Counters, erro
 
 // workloadCounters combines the counters of a workload's cgroup, NICs and volumes.
 func (w *Meter) workloadCounters(id string, u cgroup.Usage, devices map[string]hostnic.Traffic) history.Counters {
-	c, spec := history.Counters{CPUSeconds: u.CPU.Seconds(), MemoryBytes: u.MemoryBytes}, w.state().Machines.Get(id).GetSpec()
+	c, spec := history.Counters{CPUSeconds: u.CPU.Seconds(), HostMemoryBytes: u.MemoryBytes}, w.state().Machines.Get(id).GetSpec()
 	for _, nic := range spec.GetNetworks() {
 		tap := devices[layout.TapName(id, nic.GetMac())]
 		c.ReceivedBytes += tap.SentBytes // The directions are reversed on the host's side of the link.

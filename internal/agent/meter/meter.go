@@ -22,20 +22,24 @@ import (
 
 // Meter measures this server and its workloads.
 type Meter struct {
-	serverID string
-	runner   proc.Runner
-	domains  hypervisor.Accountant
-	state    func() *catalog.State
-	volumes  *metrics.Volumes
+	serverID    string
+	runner      proc.Runner
+	domains     hypervisor.Accountant
+	state       func() *catalog.State
+	volumes     *metrics.Volumes
+	guestMemory func(*argonv1.Machine) uint64
 
 	work            host.WorkloadCPU
 	network, writes host.Rates
 }
 
 // New returns a Meter for the workloads that runner lists, and for those of domains. Both may be
-// nil.
-func New(serverID string, runner proc.Runner, domains hypervisor.Accountant, state func() *catalog.State, volumes *metrics.Volumes) *Meter {
-	return &Meter{serverID: serverID, runner: runner, domains: domains, state: state, volumes: volumes}
+// nil. guestMemory returns the memory usage that a machine's guest reports, or 0.
+func New(
+	serverID string, runner proc.Runner, domains hypervisor.Accountant, state func() *catalog.State,
+	volumes *metrics.Volumes, guestMemory func(*argonv1.Machine) uint64,
+) *Meter {
+	return &Meter{serverID: serverID, runner: runner, domains: domains, state: state, volumes: volumes, guestMemory: guestMemory}
 }
 
 // workTimeout bounds the time to list the running workloads.

@@ -47,10 +47,11 @@ func (d usageDescs) collect(out chan<- prometheus.Metric, c history.Counters, la
 }
 
 var (
-	workloadUsage = newUsageDescs("workload", "project", "workload", "app")
-	serverUsage   = newUsageDescs("server", "server")
-	serverCPUs    = desc("argon_server_cpus", "Number of CPUs of the server.", "server")
-	serverMemory  = desc("argon_server_memory_size_bytes", "Installed memory of the server.", "server")
+	workloadUsage      = newUsageDescs("workload", "project", "workload", "app")
+	workloadHostMemory = desc("argon_workload_host_memory_bytes", "Memory of the server that the workload occupies.", "project", "workload", "app")
+	serverUsage        = newUsageDescs("server", "server")
+	serverCPUs         = desc("argon_server_cpus", "Number of CPUs of the server.", "server")
+	serverMemory       = desc("argon_server_memory_size_bytes", "Installed memory of the server.", "server")
 )
 
 // Describe implements prometheus.Collector. It sends no descriptors, because the set of series
@@ -75,7 +76,9 @@ func (u Usage) Collect(out chan<- prometheus.Metric) {
 		if id == u.ServerID {
 			serverUsage.collect(out, c, name)
 		} else if m := st.Machines.Get(id); m != nil {
-			workloadUsage.collect(out, c, projectLabel(m), m.GetMeta().GetName(), m.GetInstanceOf().GetApp())
+			labels := []string{projectLabel(m), m.GetMeta().GetName(), m.GetInstanceOf().GetApp()}
+			workloadUsage.collect(out, c, labels...)
+			out <- gauge(workloadHostMemory, c.HostMemoryBytes, labels...)
 		}
 	}
 }

@@ -81,7 +81,7 @@ func newFloatingIPFixture(t *testing.T) floatingIPFixture {
 		err := errors.Join(netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}), networktest.End{Name: "br0", Address: "192.0.2.1/24"}.Up())
 		tap, plugErr := n.Plug(web, nic, hypervisor.Tap)
 		// The floating IP is on the tap device, which disappears if its file is garbage-collected.
-		t.Cleanup(func() { _ = tap.Device.Close() })
+		t.Cleanup(func() { _ = tap.Queues[0].Close() })
 		return errors.Join(err, plugErr)
 	})
 	return floatingIPFixture{h: h, n: n, store: store, gate: gate, id: address.GetMeta().GetId(), site: site, must: must}

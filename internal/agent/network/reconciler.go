@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/consoleip"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/network/bgp"
 	"github.com/argon-cluster/argon/internal/network/dhcp"
 	"github.com/argon-cluster/argon/internal/network/fabric"
@@ -282,8 +283,9 @@ func (n *Reconciler) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface, kind 
 		is.MTU = n.mtu(i)
 		return is, err
 	}
-	tap, err := n.fabric.Tap(i.GetNetworkId(), n.guest(m), i.GetMac())
-	is := hypervisor.Network{Kind: hypervisor.Tap, MAC: i.GetMac(), MTU: n.mtu(i), Device: tap}
+	queues, vhostNet := hardware.NICQueues(m)
+	tap, err := n.fabric.Tap(i.GetNetworkId(), n.guest(m), i.GetMac(), queues)
+	is := hypervisor.Network{Kind: hypervisor.Tap, MAC: i.GetMac(), MTU: n.mtu(i), Queues: tap, VhostNet: vhostNet}
 	return is, err
 }
 

@@ -1,7 +1,7 @@
 // Package transport carries a guest's state to the destination of a live migration.
 //
-// It provides the connection between the hypervisors of two servers and the handshake that opens
-// it. The agent decides which guests migrate and whether a local guest expects a migration. The
+// It provides the connections between the hypervisors of two servers and the handshake that opens
+// them. The agent decides which guests migrate and whether a local guest expects a migration. The
 // stream itself is opaque to this package.
 //
 // The protocol is [ALPN] on the data port, over mutual TLS. The source sends the guest ID, preceded
@@ -17,15 +17,11 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"os"
-	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/argon-cluster/argon/internal/host/nofollow"
+	"github.com/argon-cluster/argon/internal/host/splice"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/network"
 )
 
 // ALPN is the protocol name of a migration connection.
@@ -40,8 +36,9 @@ const (
 	handshakeTimeout = 5 * time.Second
 )
 
-// Options configures a Transport. All fields are required.
-type Options struct {
+// Transport sends guest state to other servers and delivers incoming state to the local guests that
+// expect it. All fields are required. It is safe for concurrent use.
+type Transport struct {
 	// Dial opens a connection to another server's data port with [ALPN].
 	Dial func(ctx context.Context, serverID string) (net.Conn, error)
 	// Awaits returns nil if the given guest on this server expects a migration from fromServerID,
@@ -52,26 +49,7 @@ type Options struct {
 	Log *slog.Logger
 }
 
-// Transport sends guest state to other servers and delivers incoming state to the local guests that
-// expect it. It is safe for concurrent use.
-type Transport struct {
-	Options
-
-	// ctx is canceled by Close. wg tracks the goroutines that copy data.
-	ctx    context.Context
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
-}
-
-// New returns a server's Transport. The caller must close it.
-func New(o Options) *Transport {
-	t := &Transport{Options: o}
-	t.ctx, t.cancel = context.WithCancel(context.Background())
-	return t
-}
-
-// Open connects to the destination guest on another server. It returns one end of a socket pair for
-// the hypervisor and relays the other end over TLS. The connection is closed when ctx is done.
+// Open connects to the destination guest on another server. The connection is closed when ctx is done.
 func (t *Transport) Open(ctx context.Context, serverID, guestID string) (net.Conn, error) {
 	remote, err := t.Dial(ctx, serverID)
 	if err != nil {
@@ -80,44 +58,8 @@ func (t *Transport) Open(ctx context.Context, serverID, guestID string) (net.Con
 	if err := sendHandshake(ctx, remote, guestID); err != nil {
 		return nil, errors.Join(err, remote.Close())
 	}
-	ours, theirs, err := connectedSockets()
-	if err != nil {
-		return nil, errors.Join(err, remote.Close())
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(t.ctx, cancel)
-	t.wg.Go(func() {
-		defer cancel()
-		defer stop()
-		network.Splice(ctx, ours, remote)
-	})
-	return theirs, nil
-}
-
-// Close aborts all outgoing transfers and waits for them to end. Open must not be called
-// afterwards.
-func (t *Transport) Close() {
-	t.cancel()
-	t.wg.Wait()
-}
-
-// connectedSockets returns the two ends of a socket pair.
-func connectedSockets() (a, b net.Conn, err error) {
-	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, nil, fmt.Errorf("create socket pair: %w", err)
-	}
-	ends := [2]net.Conn{}
-	for i, fd := range fds {
-		f := os.NewFile(uintptr(fd), "state")
-		conn, cerr := net.FileConn(f)
-		err = errors.Join(err, cerr, f.Close())
-		ends[i] = conn
-	}
-	if err != nil {
-		return nil, nil, fmt.Errorf("create socket pair: %w", err)
-	}
-	return ends[0], ends[1], nil
+	context.AfterFunc(ctx, func() { _ = remote.Close() })
+	return remote, nil
 }
 
 // sendHandshake identifies the destination guest and waits for the reply.
@@ -155,7 +97,7 @@ func (t *Transport) Serve(ctx context.Context, conn *tls.Conn, serverID string) 
 		_ = conn.Close()
 		return
 	}
-	network.Splice(ctx, conn, guest)
+	splice.Join(ctx, conn, guest)
 }
 
 func (t *Transport) accept(ctx context.Context, conn net.Conn, serverID string) (net.Conn, error) {

@@ -80,15 +80,14 @@ func receiver(t *testing.T) (c *Transport, follow func()) {
 	}
 	log := slog.New(slog.DiscardHandler)
 	view := catalog.NewView(store, log)
-	c = New(Options{
+	c = &Transport{
 		Awaits: agent.New(agent.Options{ServerID: "b", View: view}).Awaits,
 		Dir:    func(guestID string) string { return filepath.Join(dir, guestID) }, Log: log,
-	})
+	}
 	var wg sync.WaitGroup
 	t.Cleanup(func() {
 		cancel()
 		wg.Wait()
-		c.Close()
 		_ = os.RemoveAll(dir)
 	})
 	return c, func() { wg.Go(func() { _ = view.Run(ctx) }) }

@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/argon-cluster/argon/internal/host/nofollow"
-	"github.com/argon-cluster/argon/internal/network"
+	"github.com/argon-cluster/argon/internal/host/splice"
 )
 
 // This file exposes host sockets as TCP ports on the container's loopback interface.
@@ -58,5 +58,5 @@ func (r relay) forward(ctx context.Context, conn net.Conn) {
 		_ = conn.Close()
 		return
 	}
-	network.Splice(ctx, conn, host)
+	splice.Join(ctx, conn, host)
 }

@@ -10,8 +10,15 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// HardwareRevision is the value of Hardware.revision for new guests.
-const HardwareRevision = 1
+// These are the values of Hardware.revision.
+const (
+	// RevisionWatchdog adds the watchdog, the panic device, the balloon and the Hyper-V enlightenments.
+	RevisionWatchdog = 1
+	// RevisionMultiqueue adds NIC queues, vhost-net, multifd, RTC catch-up, paravirtual spinlocks and TLB flushes.
+	RevisionMultiqueue = 2
+	// HardwareRevision is the revision of new guests.
+	HardwareRevision = RevisionMultiqueue
+)
 
 // SystemUUID returns a machine's SMBIOS system UUID.
 func SystemUUID(m *argonv1.Machine) string {

@@ -6,11 +6,12 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Counters holds the resource usage of a server or a workload. All fields except MemoryBytes are
+// Counters holds the resource usage of a server or a workload. All fields except the memory are
 // cumulative.
 type Counters struct {
-	CPUSeconds                      float64
-	MemoryBytes                     uint64
+	CPUSeconds float64
+	// MemoryBytes is the guest's own figure, if it reports one. HostMemoryBytes is what a workload costs its server.
+	MemoryBytes, HostMemoryBytes    uint64
 	DiskReadBytes, DiskWrittenBytes uint64
 	ReceivedBytes, SentBytes        uint64
 }

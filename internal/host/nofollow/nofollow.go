@@ -42,6 +42,22 @@ func Dial(ctx context.Context, path string) (net.Conn, error) {
 	return conn, nil
 }
 
+// Listen creates a Unix socket that any process with access to the path may connect to. It replaces an earlier
+// socket.
+func Listen(path string) (net.Listener, error) {
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	socket, err := net.Listen("unix", path)
+	if err != nil {
+		return nil, err
+	}
+	if err := ChmodSocket(path, 0o666); err != nil {
+		return nil, errors.Join(err, socket.Close())
+	}
+	return socket, nil
+}
+
 // ChmodSocket changes the permissions of a Unix socket.
 func ChmodSocket(path string, perm fs.FileMode) error {
 	socket, err := open(path, unix.O_PATH, 0, fs.ModeSocket)

@@ -82,9 +82,9 @@ func (l *MigrationConn) at(ctx context.Context, step string) error {
 	}
 }
 
-// Send implements hypervisor.Migrator. conn must be a *MigrationConn.
-func (g *Guest) Send(ctx context.Context, conn net.Conn, progress func(hypervisor.Transfer)) error {
-	line, ok := conn.(*MigrationConn)
+// Send implements hypervisor.Migrator. It uses the first connection, which must be a *MigrationConn.
+func (g *Guest) Send(ctx context.Context, conns []net.Conn, progress func(hypervisor.Transfer)) error {
+	line, ok := conns[0].(*MigrationConn)
 	if !ok {
 		return errors.New("connection is not a fake migration connection")
 	}

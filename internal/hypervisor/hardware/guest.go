@@ -2,6 +2,8 @@ package hardware
 
 import (
 	"slices"
+	"strconv"
+	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -22,8 +24,8 @@ func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
 		LocalTime: resolved.GetClock() == local, SecureBoot: SecureBoot(m), Plain: Plain(m), FloppyDrive: h.GetFloppyDrive(),
 	}
 	g.CDDrive = h.GetCdDrive() || g.Plain // guests with virtio drivers get a CD drive on demand, at their next start
-	g.Nested = record.WantsNesting(m)
-	if h.GetRevision() > 0 {
+	g.Nested, g.Revision = record.WantsNesting(m), h.GetRevision()
+	if h.GetRevision() >= record.RevisionWatchdog {
 		g.Watchdog, g.Balloon, g.HyperV = resolved.GetWatchdog() != noWatchdog, !g.Plain, resolved.GetHyperV() == hyperV
 	}
 	return g
@@ -100,6 +102,41 @@ func BootsFromNetwork(m *argonv1.Model, once argonv1.BootFrom) bool {
 // NIC returns the model of the guest's NICs.
 func NIC(m *argonv1.Model) hypervisor.NIC {
 	return hypervisor.NIC(omitDefault(record.FormatEnum(Resolve(m).GetNic()), "virtio"))
+}
+
+// maxNICQueues limits the host threads and the interrupt vectors of a NIC.
+const maxNICQueues = 8
+
+// NICQueues returns the number of queues of each NIC that is in a network, and whether vhost-net may serve them. The
+// result does not change while the guest runs.
+func NICQueues(m *argonv1.Machine) (queues int, vhostNet bool) {
+	h, model := m.GetAssignment().GetActiveHardware(), m.GetSpec().GetModel()
+	onPCI := slices.Contains([]Transport{PCI, PCIExpress}, BoardOf(model.GetArchitecture()).Transport)
+	if h.GetRevision() < record.RevisionMultiqueue || NIC(model) != hypervisor.VirtIONIC || !onPCI {
+		return 1, false
+	}
+	return int(min(max(1, h.GetCpus(), h.GetMaxCpus()), maxNICQueues)), true
+}
+
+const (
+	// multifdChannels is the number of connections that carry memory, in addition to the main connection.
+	multifdChannels = 4
+	// multifdVersion is the first major version of QEMU whose multifd can be canceled safely, and accepts its
+	// connections in any order.
+	multifdVersion = 9
+)
+
+// MigrationConnections returns the number of connections that a live migration of the machine's guest uses. Both
+// servers have at least the QEMU of the pinned machine type, so they agree without negotiation.
+func MigrationConnections(m *argonv1.Machine) int {
+	h := m.GetAssignment().GetActiveHardware()
+	text, _, _ := strings.Cut(m.GetMachineVersion(), ".")
+	major, _ := strconv.Atoi(text) // A machine without a version gets 0.
+	if h.GetRevision() < record.RevisionMultiqueue || h.GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN ||
+		major < multifdVersion {
+		return 1
+	}
+	return 1 + multifdChannels
 }
 
 // omitDefault returns its first argument, or "" if that equals the default given as the second

@@ -317,9 +317,12 @@ func (r *run) testMigrate(g hypervisor.Guest, id string) hypervisor.Guest {
 		to, err := receiver.Receive(r.Context(), spec)
 		r.ok(err)
 		r.waitStatus(to, hypervisor.Status{State: hypervisor.Receiving})
-		conn, err := r.Connect(to, spec.Dir)
-		r.ok(err)
-		err = migrator.Send(r.Context(), conn, func(hypervisor.Transfer) {})
+		conns := make([]net.Conn, max(1, spec.MigrationConnections))
+		for i := range conns {
+			conns[i], err = r.Connect(to, spec.Dir)
+			r.ok(err)
+		}
+		err = migrator.Send(r.Context(), conns, func(hypervisor.Transfer) {})
 		if errors.Is(err, hypervisor.ErrUnsupported) {
 			r.checkAlive(g)
 			r.ok(to.Kill(r.Context()))

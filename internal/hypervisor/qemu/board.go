@@ -147,10 +147,11 @@ func (b board) hubArgs(n hypervisor.Network) []string {
 
 func (g *guest) connectHub(ctx context.Context, n hypervisor.Network) error {
 	tap := networkID(n.Slot) + "-tap"
-	if err := g.monitor.passFD(ctx, n.Device, tap); err != nil {
+	args, err := g.monitor.passTap(ctx, n, tap)
+	if err != nil {
 		return err
 	}
-	if err := g.monitor.executeWith(ctx, "netdev_add", map[string]any{"type": "tap", "id": tap, "fd": tap}, nil); err != nil {
+	if err := g.monitor.executeWith(ctx, "netdev_add", args, nil); err != nil {
 		return err
 	}
 	return g.monitor.executeWith(ctx, "netdev_add", map[string]any{"type": "hubport", "id": tap + "-port", "hubid": n.Slot, "netdev": tap}, nil)

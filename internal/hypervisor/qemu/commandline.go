@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/hypervisor/serial"
@@ -38,7 +39,7 @@ func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
 		"-smp", processors(s),
 		"-m", memory(s),
 		"-display", "none",
-		"-rtc", "base=" + clockBase(s.Model),
+		"-rtc", b.clock(s.Model),
 		"-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
 		"-msg", "timestamp=on",
 		"-action", "shutdown=pause",
@@ -146,7 +147,7 @@ func sharedSlotAddr(slot int, multifunction bool) string {
 	return addr(slot).String()
 }
 
-// property is a device property. Its value is a string or a number.
+// property is a device property. Its value is a string, a number or a Boolean.
 type property struct {
 	name  string
 	value any
@@ -198,19 +199,16 @@ func watchdogArgs(s hypervisor.Spec) []string {
 	}
 }
 
-// balloonArgs adds a balloon with free page reporting, unless the guest's memory is pinned on the host.
-func balloonArgs(s hypervisor.Spec) []string {
-	if !s.Model.Balloon || s.HugePageBytes != 0 || len(s.HostDevices) > 0 {
-		return nil
-	}
-	return []string{"-device", "virtio-balloon-pci,id=balloon,free-page-reporting=on," + addr(slotScreen).String() + ".2"}
-}
-
-func clockBase(m hypervisor.Model) string {
+// clock returns the value of the option -rtc.
+func (b board) clock(m hypervisor.Model) string {
+	options := "base=utc"
 	if m.LocalTime {
-		return "localtime"
+		options = "base=localtime"
 	}
-	return "utc"
+	if b.IsPC() && m.Revision >= record.RevisionMultiqueue {
+		options += ",driftfix=slew" // Windows counts the RTC's interrupts, so it needs those that it has missed.
+	}
+	return options
 }
 
 // powerManagement returns the chipset's device that provides the guest's sleep states.
@@ -310,7 +308,7 @@ func networkDevice(n hypervisor.Network, chipset hypervisor.Chipset) properties 
 	if n.MTU > 0 && n.NIC == hypervisor.VirtIONIC { // only virtio NICs can advertise an MTU
 		p = append(p, property{"host_mtu", n.MTU})
 	}
-	return p
+	return append(p, queueProperties(n)...)
 }
 
 func nicID(slot int) string { return fmt.Sprintf("card%d", slot) }

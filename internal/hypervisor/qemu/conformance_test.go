@@ -34,6 +34,7 @@ func conforms(t *testing.T, m *argonv1.Model) {
 	w := newFixture(t)
 	w.spec.Model, w.spec.Disks[0].Bus, w.spec.Networks = hardware.Guest(m, &argonv1.Hardware{Revision: record.HardwareRevision}), hardware.Disk(&argonv1.MachineSpec{Model: m}, 0), []hypervisor.Network{{NIC: hardware.NIC(m)}}
 	w.spec.Disks[0].Iothread = hardware.Iothreads(m)
+	w.spec.MigrationConnections = migrationConnections(w)
 	hypervisortest.Run(t, hypervisortest.Options{
 		Open: func() (hypervisor.Hypervisor, func()) {
 			h := w.newHypervisor()
@@ -51,4 +52,11 @@ func conforms(t *testing.T, m *argonv1.Model) {
 			return net.Dial("unix", hypervisor.IncomingSocket(dir))
 		},
 	})
+}
+
+// migrationConnections returns the number of connections that a new machine gets with the installed QEMU.
+func migrationConnections(w *fixture) int {
+	installed := must1(version(w.t.Context(), DefaultBinary))
+	h := &argonv1.Hardware{Revision: record.HardwareRevision}
+	return hardware.MigrationConnections(&argonv1.Machine{MachineVersion: installed, Assignment: &argonv1.Assignment{ActiveHardware: h}})
 }

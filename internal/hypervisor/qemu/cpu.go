@@ -30,6 +30,13 @@ func accelArgs(s hypervisor.Spec) []string {
 	if s.Model.HyperV {
 		cpu += "," + enlightenments
 	}
+	if s.Model.Revision >= record.RevisionMultiqueue {
+		// These features keep a vCPU from waiting for another that the host has preempted.
+		cpu += ",kvm-pv-unhalt=on"
+		if s.Model.HyperV {
+			cpu += ",hv-tlbflush=on"
+		}
+	}
 	return []string{"-accel", "kvm", "-cpu", cpu}
 }
 

@@ -195,10 +195,9 @@ func (g *guest) AddNetwork(ctx context.Context, n hypervisor.Network) error {
 		args["restrict"] = true
 	}
 	if n.Kind == hypervisor.Tap {
-		if err := g.monitor.passFD(ctx, n.Device, networkID(n.Slot)); err != nil {
+		if args, err = g.monitor.passTap(ctx, n, networkID(n.Slot)); err != nil {
 			return fmt.Errorf("add network backend: %w", err)
 		}
-		args = map[string]any{"type": "tap", "id": networkID(n.Slot), "fd": networkID(n.Slot)}
 	}
 	if err := g.monitor.executeWith(ctx, "netdev_add", args, nil); err != nil {
 		return fmt.Errorf("add network backend: %w", err)

@@ -34,9 +34,10 @@ type guest struct {
 
 // newGuest returns a guest for the QEMU process that mon is connected to. The caller must start the
 // read loop of the guest's console.
-func newGuest(mon *monitor, o Options) *guest {
+func (h *Hypervisor) newGuest(mon *monitor) *guest {
+	o := h.opts
 	run := newRunControl(mon)
-	mg := &migrator{monitor: mon, run: run}
+	mg := &migrator{monitor: mon, run: run, spawn: h.spawn}
 	return &guest{
 		id: mon.id, dir: mon.dir, pid: mon.pid, done: mon.done,
 		runner: o.Runner, noOutbound: o.NoOutbound, screen: make(chan struct{}, 1),
@@ -107,8 +108,8 @@ func (g *guest) Pause(ctx context.Context) error { return g.run.Pause(ctx) }
 func (g *guest) Resume(ctx context.Context) error { return g.run.Resume(ctx) }
 
 // Send implements hypervisor.Migrator.
-func (g *guest) Send(ctx context.Context, conn net.Conn, progress func(hypervisor.Transfer)) error {
-	return g.migrator.Send(ctx, conn, progress)
+func (g *guest) Send(ctx context.Context, conns []net.Conn, progress func(hypervisor.Transfer)) error {
+	return g.migrator.Send(ctx, conns, progress)
 }
 
 // Finish implements hypervisor.Migrator.

@@ -74,6 +74,9 @@ func (h *Hypervisor) Close() {
 	h.wg.Wait()
 }
 
+// spawn runs a goroutine that Close cancels and awaits.
+func (h *Hypervisor) spawn(run func(context.Context)) { h.wg.Go(func() { run(h.ctx) }) }
+
 // binary returns the path of a board's QEMU executable. It fails if the board's firmware is missing.
 func (h *Hypervisor) binary(b *hardware.Board) (string, error) {
 	name, advice := b.Emulator, fmt.Sprintf("install QEMU (Debian: %s)", strings.Join(b.Packages, ", "))
@@ -103,7 +106,8 @@ func (h *Hypervisor) Start(ctx context.Context, spec hypervisor.Spec) (hyperviso
 
 // Receive implements hypervisor.Receiver.
 func (h *Hypervisor) Receive(ctx context.Context, spec hypervisor.Spec) (hypervisor.Guest, error) {
-	return h.start(ctx, spec, func(g *guest, ctx context.Context) error { return g.migrator.receive(ctx) }, incoming...)
+	receive := func(g *guest, ctx context.Context) error { return g.migrator.receive(ctx, spec.MigrationConnections) }
+	return h.start(ctx, spec, receive, incoming...)
 }
 
 // start launches QEMU and then calls the callback, which either boots the guest or prepares it for
@@ -261,12 +265,12 @@ func (h *Hypervisor) attach(ctx context.Context, id string, pid int) (*guest, er
 		}
 	}
 	mon := &monitor{id: id, dir: dir, pid: pid, done: done, qmp: client, dialling: make(chan struct{}, 1), changed: changed}
-	g := newGuest(mon, h.opts)
-	h.wg.Go(func() { g.console.Run(h.ctx, done) })
-	h.wg.Go(func() {
+	g := h.newGuest(mon)
+	h.spawn(func(ctx context.Context) { g.console.Run(ctx, done) })
+	h.spawn(func(ctx context.Context) {
 		select {
 		case <-done:
-		case <-h.ctx.Done():
+		case <-ctx.Done():
 		}
 		g.release()
 	})

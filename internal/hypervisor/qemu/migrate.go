@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"slices"
 	"time"
 
@@ -31,8 +30,6 @@ const (
 	migrationPollInterval = 100 * time.Millisecond
 	// stopSendingTimeout bounds how long QEMU may take to cancel a migration.
 	stopSendingTimeout = 10 * time.Second
-	// streamName is the name under which the migration socket is passed to QEMU.
-	streamName = "migration"
 )
 
 // sourceCaps and targetCaps are the migration capabilities enabled on each side.
@@ -92,18 +89,27 @@ func (m *migration) failure() error {
 type migrator struct {
 	monitor *monitor
 	run     *runControl
+	spawn   func(func(context.Context))
 }
 
 // receive makes a new QEMU process listen for an incoming migration.
-func (mg *migrator) receive(ctx context.Context) error {
-	if err := mg.enable(ctx, targetCaps); err != nil {
+func (mg *migrator) receive(ctx context.Context, connections int) error {
+	if err := mg.enable(ctx, targetCaps, connections); err != nil {
 		return err
 	}
 	return mg.monitor.executeWith(ctx, "migrate-incoming", map[string]any{"uri": "unix:" + hypervisor.IncomingSocket(mg.monitor.dir)}, nil)
 }
 
-func (mg *migrator) enable(ctx context.Context, capabilities []string) error {
+// enable enables capabilities, and multifd if there are more connections than the main one.
+func (mg *migrator) enable(ctx context.Context, capabilities []string, connections int) error {
 	var list []capability
+	if connections > 1 {
+		channels := map[string]int{"multifd-channels": connections - 1}
+		if err := mg.monitor.executeWith(ctx, "migrate-set-parameters", channels, nil); err != nil {
+			return err
+		}
+		list = append(list, capability{"multifd", true})
+	}
 	for _, c := range capabilities {
 		list = append(list, capability{c, true})
 	}
@@ -111,12 +117,17 @@ func (mg *migrator) enable(ctx context.Context, capabilities []string) error {
 }
 
 // Send implements hypervisor.Migrator.
-func (mg *migrator) Send(ctx context.Context, conn net.Conn, progress func(hypervisor.Transfer)) error {
+func (mg *migrator) Send(ctx context.Context, conns []net.Conn, progress func(hypervisor.Transfer)) error {
+	stopAccepting, err := mg.relay(conns)
+	if err != nil {
+		return err
+	}
+	defer stopAccepting()
 	emulated, err := mg.monitor.emulated(ctx)
 	if err = cmp.Or(err, mg.monitor.checkMigratable(ctx)); err != nil {
-		return errors.Join(err, conn.Close())
+		return err
 	}
-	if err = mg.beginSending(ctx, conn, emulated); err == nil {
+	if err = mg.beginSending(ctx, len(conns), emulated); err == nil {
 		allowed := minDowntime
 		var last hypervisor.Transfer
 		last, err = mg.await(ctx, "pre-switchover", func(t hypervisor.Transfer) (err error) {
@@ -139,22 +150,12 @@ func (mg *migrator) Send(ctx context.Context, conn net.Conn, progress func(hyper
 	return errors.Join(err, mg.StopSending(bounded))
 }
 
-// beginSending passes the connection to QEMU and starts the migration.
-func (mg *migrator) beginSending(ctx context.Context, conn net.Conn, emulated bool) error {
-	defer conn.Close()
-	held, ok := conn.(interface{ File() (*os.File, error) })
-	if !ok {
-		return fmt.Errorf("guest %s: cannot pass a %T to QEMU", mg.monitor.id, conn)
-	}
-	f, err := held.File()
-	if err != nil {
-		return fmt.Errorf("guest %s: pass connection to QEMU: %w", mg.monitor.id, err)
-	}
-	defer f.Close()
+// beginSending starts the migration to the socket of relay.
+func (mg *migrator) beginSending(ctx context.Context, connections int, emulated bool) error {
 	if err := mg.resetMigration(ctx); err != nil {
 		return err
 	}
-	if err := mg.enable(ctx, sourceCaps); err != nil {
+	if err := mg.enable(ctx, sourceCaps, connections); err != nil {
 		return err
 	}
 	allowed := minDowntime
@@ -166,11 +167,8 @@ func (mg *migrator) beginSending(ctx context.Context, conn net.Conn, emulated bo
 	}, nil); err != nil {
 		return err
 	}
-	if err := mg.monitor.passFD(ctx, f, streamName); err != nil {
-		return err
-	}
 	start := func() error {
-		return mg.monitor.executeWith(ctx, "migrate", map[string]any{"uri": "fd:" + streamName}, nil)
+		return mg.monitor.executeWith(ctx, "migrate", map[string]any{"uri": "unix:" + outgoingSocket(mg.monitor.dir)}, nil)
 	}
 	if emulated {
 		return mg.startPaused(ctx, start)

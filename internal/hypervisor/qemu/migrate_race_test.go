@@ -80,7 +80,7 @@ func TestStopSendingResumesGuestDespiteRaces(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				g := newGuest(&monitor{qmp: client, dialling: make(chan struct{}, 1)}, Options{})
+				g := New(Options{}).newGuest(&monitor{qmp: client, dialling: make(chan struct{}, 1)})
 				err = g.StopSending(ctx)
 				_ = ours.Close()
 				serving.Wait()

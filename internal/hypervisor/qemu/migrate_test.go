@@ -42,13 +42,13 @@ func (w *fixture) destination() (hypervisor.Guest, *standby.Device) {
 }
 
 // dialTarget connects to the migration target.
-func (w *fixture) dialTarget() net.Conn {
+func (w *fixture) dialTarget() []net.Conn {
 	w.t.Helper()
 	conn, err := net.Dial("unix", hypervisor.IncomingSocket(w.guestDir("h")))
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return conn
+	return []net.Conn{conn}
 }
 
 func status(t *testing.T, g hypervisor.Guest) hypervisor.RunState {

@@ -332,7 +332,7 @@ func TestHungMonitor(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-client.Done()
-	g := newGuest(&monitor{dir: dir, pid: os.Getpid(), done: make(chan struct{}), qmp: client, dialling: make(chan struct{}, 1), changed: make(chan struct{}, 1)}, Options{})
+	g := New(Options{}).newGuest(&monitor{dir: dir, pid: os.Getpid(), done: make(chan struct{}), qmp: client, dialling: make(chan struct{}, 1), changed: make(chan struct{}, 1)})
 	defer g.release()
 	firstCtx, cancelFirst := context.WithCancel(t.Context())
 	first := make(chan error, 1)

@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"path/filepath"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/nofollow"
+	"github.com/argon-cluster/argon/internal/host/splice"
 )
 
 // errForeign indicates that the peer on a guest's socket is not the guest's QEMU.
@@ -51,4 +54,43 @@ func checkPeerPID(conn net.Conn, pid int) error {
 		return errForeign
 	}
 	return nil
+}
+
+func outgoingSocket(dir string) string { return filepath.Join(dir, "outgoing.sock") }
+
+// relay joins each connection that QEMU makes to outgoingSocket with one of remotes, which it takes over. Multifd
+// needs such a socket, because it cannot use descriptors that are passed to it. The returned function closes the
+// socket and the unused remotes.
+func (mg *migrator) relay(remotes []net.Conn) (stopAccepting func(), err error) {
+	closeUnused := func() {
+		for _, remote := range remotes {
+			_ = remote.Close()
+		}
+	}
+	socket, err := nofollow.Listen(outgoingSocket(mg.monitor.dir))
+	if err != nil {
+		closeUnused()
+		return nil, fmt.Errorf("guest %s: listen for the migration: %w", mg.monitor.id, err)
+	}
+	var accepting sync.WaitGroup
+	accepting.Go(func() {
+		defer closeUnused()
+		for len(remotes) > 0 {
+			local, err := socket.Accept()
+			if err != nil {
+				return
+			}
+			if checkPeerPID(local, mg.monitor.pid) != nil {
+				_ = local.Close()
+				continue
+			}
+			remote := remotes[0]
+			remotes = remotes[1:]
+			mg.spawn(func(ctx context.Context) { splice.Join(ctx, local, remote) })
+		}
+	})
+	return func() {
+		_ = socket.Close()
+		accepting.Wait()
+	}, nil
 }

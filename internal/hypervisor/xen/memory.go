@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/splice"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/xen/shim"
 )
@@ -22,13 +23,8 @@ import (
 const progressInterval = 500 * time.Millisecond
 
 // Send implements hypervisor.Migrator.
-func (g *guest) Send(ctx context.Context, conn net.Conn, progress func(hypervisor.Transfer)) error {
-	defer conn.Close()
-	socket, ok := conn.(*net.UnixConn)
-	if !ok {
-		return fmt.Errorf("guest %s: cannot pass a %T to the shim", g.id, conn)
-	}
-	file, err := socket.File()
+func (g *guest) Send(ctx context.Context, conns []net.Conn, progress func(hypervisor.Transfer)) error {
+	file, err := g.driver.relay(conns[0])
 	if err != nil {
 		return fmt.Errorf("guest %s: pass connection to the shim: %w", g.id, err)
 	}
@@ -47,6 +43,22 @@ func (g *guest) Send(ctx context.Context, conn net.Conn, progress func(hyperviso
 	reporting.Wait()
 	progress(reply.Transfer)
 	return err
+}
+
+// relay takes over a connection, and returns a socket that leads to it.
+func (h *Hypervisor) relay(remote net.Conn) (*os.File, error) {
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, errors.Join(err, remote.Close())
+	}
+	ours, theirs := os.NewFile(uintptr(fds[0]), "migration"), os.NewFile(uintptr(fds[1]), "migration")
+	defer ours.Close()
+	local, err := net.FileConn(ours)
+	if err != nil {
+		return nil, errors.Join(err, theirs.Close(), remote.Close())
+	}
+	h.wg.Go(func() { splice.Join(h.ctx, local, remote) })
+	return theirs, nil
 }
 
 // Finish implements hypervisor.Migrator.

@@ -329,16 +329,16 @@ type Guest struct {
 }
 
 // Tap creates the tap device of a machine's interface in a network, for its hypervisor. The device
-// disappears when the hypervisor exits. The caller must close the file.
-func (f *Fabric) Tap(networkID string, g Guest, mac string) (tap *os.File, err error) {
+// disappears when the hypervisor exits. The caller must close the files, of which there is one for each queue.
+func (f *Fabric) Tap(networkID string, g Guest, mac string, queues int) (files []*os.File, err error) {
 	err = f.attach(networkID, g, mac, func(name string) error {
-		tap, err = openTap(name)
+		files, err = openTap(name, queues)
 		return err
 	})
-	if err != nil && tap != nil {
-		return nil, errors.Join(err, tap.Close())
+	if err != nil {
+		return nil, errors.Join(err, closeAll(files))
 	}
-	return tap, err
+	return files, nil
 }
 
 // Veth creates the veth pair for an app instance's interface. It returns the name of the end that

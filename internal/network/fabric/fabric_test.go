@@ -247,9 +247,9 @@ func TestForeignDevices(t *testing.T) {
 	s.networks = []layout.Network{taken, good}
 	for network, can := range map[string]bool{"taken": false, "good": true} {
 		err := s.Try(func() error {
-			tap, err := s.fabric.Tap(network, Guest{ID: "m"}, "52:54:00:00:00:02")
+			tap, err := s.fabric.Tap(network, Guest{ID: "m"}, "52:54:00:00:00:02", 1)
 			if err == nil {
-				err = tap.Close()
+				err = closeAll(tap)
 			}
 			return err
 		})

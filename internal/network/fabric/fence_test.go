@@ -144,12 +144,15 @@ func TestFloatingIPWaitsForItsGuest(t *testing.T) {
 	s.networks[0].FloatingIPs[0].Epoch = 3
 	for epoch, want := range map[uint64]int{2: 0, 3: 1} {
 		s.Do(func() error {
-			tap, err := s.fabric.Tap("shop", Guest{ID: "web", Name: "web", Epoch: epoch}, o.machine.MAC)
+			tap, err := s.fabric.Tap("shop", Guest{ID: "web", Name: "web", Epoch: epoch}, o.machine.MAC, 2)
 			if err != nil {
 				return err
 			}
-			defer tap.Close()
-			l, err := netlink.LinkByName(tap.Name())
+			defer func() { _ = closeAll(tap) }()
+			if joined, err := openTap(tap[0].Name(), 2); err == nil {
+				return errors.Join(errors.New("a second guest has joined the tap device"), closeAll(joined))
+			}
+			l, err := netlink.LinkByName(tap[0].Name())
 			if err != nil {
 				return err
 			}

@@ -461,8 +461,25 @@ func deleteVeth(end string) error {
 	return nil
 }
 
-// openTap creates a tap device, which exists until the last copy of the returned file is closed.
-func openTap(name string) (*os.File, error) {
+// openTap creates a tap device, which exists until the last copy of the returned queues is closed.
+func openTap(name string, queues int) (files []*os.File, err error) {
+	// Without IFF_TUN_EXCL, the first queue could join the device of a previous guest.
+	flags := uint16(unix.IFF_TAP | unix.IFF_NO_PI | unix.IFF_VNET_HDR | unix.IFF_TUN_EXCL)
+	if queues > 1 {
+		flags |= unix.IFF_MULTI_QUEUE
+	}
+	for range queues {
+		f, err := openQueue(name, flags)
+		if err != nil {
+			return nil, errors.Join(err, closeAll(files))
+		}
+		files = append(files, f)
+		flags &^= unix.IFF_TUN_EXCL
+	}
+	return files, nil
+}
+
+func openQueue(name string, flags uint16) (*os.File, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open /dev/net/tun: %w", err)
@@ -470,7 +487,7 @@ func openTap(name string) (*os.File, error) {
 	f := os.NewFile(uintptr(fd), name)
 	request, err := unix.NewIfreq(name)
 	if err == nil {
-		request.SetUint16(unix.IFF_TAP | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
+		request.SetUint16(flags)
 		err = unix.IoctlIfreq(fd, unix.TUNSETIFF, request)
 	}
 	if errors.Is(err, unix.EBUSY) {
@@ -480,4 +497,11 @@ func openTap(name string) (*os.File, error) {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
+}
+
+func closeAll(files []*os.File) (err error) {
+	for _, f := range files {
+		err = errors.Join(err, f.Close())
+	}
+	return err
 }

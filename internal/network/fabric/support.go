@@ -63,9 +63,9 @@ func tryNetwork(protect func([]layout.Network) error) error {
 	if err := f.errs.all(); err != nil {
 		return err
 	}
-	tap, err := openTap(layout.TapName("trial", ""))
+	tap, err := openTap(layout.TapName("trial", ""), 1)
 	if err != nil {
 		return err
 	}
-	return tap.Close()
+	return closeAll(tap)
 }

@@ -1,0 +1,53 @@
+package e2e_test
+
+import (
+	"regexp"
+	"strconv"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+// TestParavirtualDevices checks that the queues of a NIC and the balloon work, also after a live migration.
+func TestParavirtualDevices(t *testing.T) {
+	t.Parallel()
+	c := clusters.Get(t, harness.Namespaces)
+	s := c.S(1)
+	c.Argon(s, "image", "import", "tiny", harness.TinyImage(t))
+	c.Argon(s, "network", "create", "shop", "--subnet", "10.77.0.0/24")
+	c.Argon(s, "machine", "create", "web", "--image", "tiny", "--memory", "256MiB", "--cpus", "2", "--network", "shop",
+		"--on", s.Name)
+	c.Console(s, "web").Expect("web has address 10.77.0.")
+	checkQueuesAndBalloon(c, s)
+	c.Migrate(s, "web", c.S(2))
+	checkQueuesAndBalloon(c, c.S(2))
+}
+
+func checkQueuesAndBalloon(c *harness.Cluster, home *devcluster.Server) {
+	c.T.Helper()
+	console := c.Console(home, "web")
+	if !console.Succeeds("ls /sys/class/net/eth0/queues/rx-1 && taskset 1 ping -c 1 10.77.0.1 && taskset 2 ping -c 1 10.77.0.1") {
+		c.T.Fatalf("the NIC lacks a working queue for each vCPU:\n%s", console.Output())
+	}
+	mebibytes := func(metric string) float64 {
+		found := regexp.MustCompile(`argon_workload_` + metric + `\{.*"web".*\} (\S+)`).FindStringSubmatch(metricsOf(c, home))
+		if found == nil {
+			return 0
+		}
+		bytes, err := strconv.ParseFloat(found[1], 64)
+		must(c.T, err)
+		return bytes / (1 << 20)
+	}
+	var guest, host float64
+	read := func() { guest, host = mebibytes("memory_bytes"), mebibytes("host_memory_bytes") }
+	// QEMU itself needs more memory than this.
+	const margin = 32
+	c.Eventually("the guest reports its memory", func() bool { read(); return guest > 0 && guest < host-margin })
+	idle := guest
+	console.Succeeds("dd if=/dev/urandom of=/run/big bs=1M count=60")
+	c.Eventually("the guest reports the file", func() bool { read(); return guest > idle+margin })
+	full := host
+	console.Succeeds("rm /run/big")
+	c.Eventually("the guest has returned the memory", func() bool { read(); return guest < idle+margin && host < full-margin })
+}
