@@ -49,7 +49,7 @@ type Transport struct {
 	Log *slog.Logger
 }
 
-// Open connects to the destination guest on another server. The connection is closed when ctx is done.
+// Open connects to the destination guest on another server. The connection is reset when ctx is done.
 func (t *Transport) Open(ctx context.Context, serverID, guestID string) (net.Conn, error) {
 	remote, err := t.Dial(ctx, serverID)
 	if err != nil {
@@ -58,7 +58,7 @@ func (t *Transport) Open(ctx context.Context, serverID, guestID string) (net.Con
 	if err := sendHandshake(ctx, remote, guestID); err != nil {
 		return nil, errors.Join(err, remote.Close())
 	}
-	context.AfterFunc(ctx, func() { _ = remote.Close() })
+	context.AfterFunc(ctx, func() { splice.Reset(remote) })
 	return remote, nil
 }
 

@@ -58,9 +58,8 @@ const keepAliveTime = 10 * time.Second
 
 const pingTimeout = 3 * time.Second
 
-// NewClient creates an etcd client that fails over between the endpoints. scale may be nil.
-// If paths is not nil, the client also
-// fails over between the two addresses of each endpoint.
+// NewClient creates an etcd client that fails over between the endpoints. scale may be nil. If paths is not nil, the
+// client also fails over between the two addresses of each endpoint.
 func NewClient(creds *pki.Credentials, endpoints []string, scale Scale, paths *multipath.Monitor) (*clientv3.Client, error) {
 	config := creds.UnconfinedClientTLS() // A confined server must not pose as etcd.
 	silence := &silenceWatch{config: config, scale: scale, paths: paths, delay: probeDelay, timeout: probeTimeout}

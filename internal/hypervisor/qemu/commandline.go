@@ -206,7 +206,7 @@ func (b board) clock(m hypervisor.Model) string {
 		options = "base=localtime"
 	}
 	if b.IsPC() && m.Revision >= record.RevisionMultiqueue {
-		options += ",driftfix=slew" // Windows counts the RTC's interrupts, so it needs those that it has missed.
+		options += ",driftfix=slew" // Windows keeps time by counting RTC interrupts, so QEMU must replay missed interrupts.
 	}
 	return options
 }

@@ -28,7 +28,7 @@ func (mon *monitor) passTap(ctx context.Context, n hypervisor.Network, id string
 	for range n.Queues {
 		worker, err := os.OpenFile(vhostNetDevice, os.O_RDWR, 0)
 		if err != nil {
-			return args, nil //nolint:nilerr // The host lacks vhost-net, which the guest cannot tell.
+			return args, nil //nolint:nilerr // Without vhost-net, QEMU moves the packets itself.
 		}
 		defer worker.Close()
 		workers = append(workers, worker)

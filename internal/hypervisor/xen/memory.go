@@ -45,7 +45,7 @@ func (g *guest) Send(ctx context.Context, conns []net.Conn, progress func(hyperv
 	return err
 }
 
-// relay takes over a connection, and returns a socket that leads to it.
+// relay takes over a connection, and returns a socket that forwards to it.
 func (h *Hypervisor) relay(remote net.Conn) (*os.File, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -329,7 +329,7 @@ type Guest struct {
 }
 
 // Tap creates the tap device of a machine's interface in a network, for its hypervisor. The device
-// disappears when the hypervisor exits. The caller must close the files, of which there is one for each queue.
+// disappears when the hypervisor exits. Tap returns one file per queue, which the caller must close.
 func (f *Fabric) Tap(networkID string, g Guest, mac string, queues int) (files []*os.File, err error) {
 	err = f.attach(networkID, g, mac, func(name string) error {
 		files, err = openTap(name, queues)
