@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"testing"
@@ -9,7 +10,8 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// TestParavirtualDevices checks that the queues of a NIC and the balloon work, also after a live migration.
+// TestParavirtualDevices checks that the queues of a NIC and the balloon work, also after a live migration and
+// a restart of the daemon.
 func TestParavirtualDevices(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
@@ -21,6 +23,11 @@ func TestParavirtualDevices(t *testing.T) {
 	c.Console(s, "web").Expect("web has address 10.77.0.")
 	checkQueuesAndBalloon(c, s)
 	c.Migrate(s, "web", c.S(2))
+	must(t, c.S(2).Reload())
+	c.Eventually("the new daemon serves the machine", func() bool {
+		_, err := c.S(2).Exec(t.Context(), "machine", "screenshot", "web", filepath.Join(t.TempDir(), "screen.png"))
+		return err == nil
+	})
 	checkQueuesAndBalloon(c, c.S(2))
 }
 
