@@ -52,7 +52,10 @@ func checkQueuesAndBalloon(c *harness.Cluster, home *devcluster.Server) {
 	const margin = 32
 	c.Eventually("the guest reports its memory", func() bool { read(); return guest > 0 && guest < host-margin })
 	idle := guest
-	console.Succeeds("dd if=/dev/urandom of=/run/big bs=1M count=60")
+	// The file is much larger than the margin, because a guest returns only large contiguous blocks.
+	if !console.Succeeds("mount -o remount,size=160m /run && dd if=/dev/zero of=/run/big bs=1M count=128") {
+		c.T.Fatalf("the guest cannot fill its memory:\n%s", console.Output())
+	}
 	c.Eventually("the guest reports the file", func() bool { read(); return guest > idle+margin })
 	full := host
 	console.Succeeds("rm /run/big")
