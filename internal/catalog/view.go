@@ -219,6 +219,11 @@ func (v *View) Run(ctx context.Context) error {
 	}
 }
 
+// WithTimeout is like context.WithTimeout, but scales the timeout to the cluster. See State.Timeout.
+func (v *View) WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, v.State().Timeout(d))
+}
+
 // idleTimeout returns the watch idle timeout.
 func (v *View) idleTimeout() time.Duration { return v.State().Timeout(v.baseIdleTimeout) }
 

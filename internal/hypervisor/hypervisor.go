@@ -224,7 +224,8 @@ type Network struct {
 	// ownership of the files, and closes them once the interface is attached to the guest. The TAP device then
 	// disappears when the guest exits.
 	Queues []*os.File `json:"-"`
-	// VhostNet lets the host's kernel process the packets of a virtio Tap interface, if it can.
+	// VhostNet lets the host's kernel process the packets of a virtio Tap interface, if it can. It also
+	// selects the ring settings for vhost-net, which the guest sees on every host.
 	VhostNet bool
 	// MTU is advertised to the guest. Zero selects the default.
 	MTU int

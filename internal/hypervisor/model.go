@@ -31,8 +31,9 @@ type Model struct {
 	Watchdog bool
 	// Balloon adds a device through which the guest returns its free memory to the host.
 	Balloon bool
-	// Revision is Hardware.revision. A driver applies a newer default only from the revision that introduced it.
-	Revision uint32
+	// ToleratePreemption adds the features that hide a preempted vCPU: paravirtual spinlocks and TLB flushes, and the
+	// replay of missed RTC interrupts.
+	ToleratePreemption bool
 	// HyperV adds Hyper-V enlightenments under KVM.
 	HyperV bool
 	// Nested lets a guest that has the HostProcessor run its own hypervisor.

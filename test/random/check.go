@@ -151,9 +151,7 @@ func lastingUsage(st *catalog.State) tenancy.Usage {
 	rest := st.Clone()
 	for g := range st.Apps.InProject() {
 		for m := range st.InstancesOf(g.GetMeta().GetId()) {
-			of := m.GetInstanceOf()
-			needed := slices.ContainsFunc(apps.Slots(st, g), func(s apps.Slot) bool { return s.Number == of.GetNumber() })
-			if !record.ToRun(m) || !needed && of.GetRevision() != g.GetRevision() {
+			if !record.ToRun(m) || apps.IsSurplus(st, m) && m.GetInstanceOf().GetRevision() != g.GetRevision() {
 				m = proto.CloneOf(m)
 				m.Run, m.Assignment = nil, nil
 				rest.Machines.Put(m.GetMeta().GetId(), m)

@@ -67,7 +67,7 @@ func contains(list []guest, g guest) bool {
 // unchanged for as long as the lease lasts.
 func (c *Coordinator) resumeOrKill(ctx context.Context, lapsed []guest) (resumed []guest, err error) {
 	checked := c.Now()
-	bounded, cancel := context.WithTimeout(ctx, c.View.State().Timeout(syncTimeout))
+	bounded, cancel := c.View.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if err := c.View.Sync(bounded); err != nil {
 		return nil, fmt.Errorf("read the assignments of frozen guests: %w", err)

@@ -12,7 +12,6 @@ import (
 	"github.com/prometheus/procfs"
 	"github.com/prometheus/procfs/blockdevice"
 
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/history"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
@@ -35,7 +34,7 @@ func (w *Meter) Counters(ctx context.Context) (map[string]history.Counters, erro
 	for id, u := range used {
 		if m := st.Machines.Get(id); m.GetAssignment().GetServerId() == w.serverID {
 			c := w.workloadCounters(id, u, devices)
-			reported := min(w.guestMemory(m), record.EffectiveHardware(m).GetMemoryBytes())
+			reported := min(w.guestMemory(m), m.GetAssignment().GetActiveHardware().GetMemoryBytes())
 			c.MemoryBytes = cmp.Or(reported, c.HostMemoryBytes)
 			all[id] = c
 		}

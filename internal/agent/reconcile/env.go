@@ -47,7 +47,7 @@ func (env *Env) Emit(ctx context.Context, e *argonv1.Event) {
 	if e == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), env.View.State().Timeout(eventTimeout))
+	ctx, cancel := env.View.WithTimeout(context.WithoutCancel(ctx), eventTimeout)
 	defer cancel()
 	e.ServerId, e.Message = env.ServerID, fieldlimit.Truncate(e.GetMessage())
 	if err := env.Store.Events.Append(ctx, e); err != nil {

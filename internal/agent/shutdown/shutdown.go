@@ -210,7 +210,7 @@ func (c *Coordinator) Arrive(ctx context.Context) error {
 }
 
 func (c *Coordinator) recordArrival(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.View.State().Timeout(markTimeout))
+	ctx, cancel := c.View.WithTimeout(ctx, markTimeout)
 	defer cancel()
 	if err := c.View.Sync(ctx); err != nil {
 		return fmt.Errorf("read the catalog: %w", err)
@@ -238,7 +238,7 @@ func arrive(r *argonv1.Server, run Run, shutdownID string) error {
 
 // mark updates this server's record.
 func (c *Coordinator) mark(ctx context.Context, change func(*argonv1.Server) error) error {
-	ctx, cancel := context.WithTimeout(ctx, c.View.State().Timeout(markTimeout))
+	ctx, cancel := c.View.WithTimeout(ctx, markTimeout)
 	defer cancel()
 	_, err := c.Store.Servers.Update(ctx, c.ServerID, change)
 	return err

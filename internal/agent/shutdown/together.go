@@ -39,7 +39,7 @@ func (c *Coordinator) announceStop(ctx context.Context, guestsStopped bool) bool
 	if c.View.State().Servers.Len() == 1 {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.View.State().Timeout(announceTimeout))
+	ctx, cancel := c.View.WithTimeout(ctx, announceTimeout)
 	defer cancel()
 	err := c.mark(ctx, func(r *argonv1.Server) error {
 		r.Stop = &argonv1.ServerStop{RunId: c.run.DaemonID, GuestsStopped: guestsStopped}
@@ -84,7 +84,7 @@ func (c *Coordinator) awaitClusterShutdown(ctx context.Context) {
 }
 
 func (c *Coordinator) beginClusterShutdown(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.View.State().Timeout(markTimeout))
+	ctx, cancel := c.View.WithTimeout(ctx, markTimeout)
 	defer cancel()
 	first := false
 	cluster, err := c.Store.ChangeCluster(ctx, func(cluster *argonv1.Cluster) {

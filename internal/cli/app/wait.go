@@ -179,6 +179,7 @@ func (w *appWait) failedPermanently(v *argonv1.AppView, now time.Time) bool {
 	return false // No instance has failed right now. Keep w.failingSince, because a retry may fail again.
 }
 
+// AtDesiredState reports whether all instances of a service are healthy, a job has ended, or a stopped app has no guest.
 func AtDesiredState(v *argonv1.AppView) bool {
 	g := v.GetApp()
 	if job := g.GetSpec().GetJob(); job != nil && g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {

@@ -114,7 +114,7 @@ const firstSyncTimeout, maxSyncTimeout = time.Second, time.Minute
 
 // syncWithin synchronizes the view with a timeout that is scaled to the cluster.
 func syncWithin(ctx context.Context, view *catalog.View, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, view.State().Timeout(timeout))
+	ctx, cancel := view.WithTimeout(ctx, timeout)
 	defer cancel()
 	return view.Sync(ctx)
 }

@@ -107,7 +107,7 @@ func (s Service) hosts(ctx context.Context) map[string][]*argonv1.HostResource {
 }
 
 func (s Service) resourcesOf(ctx context.Context, serverID string) (*argonv1.GetHostResourcesResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, hostTimeout)
+	ctx, cancel := s.Parts.View.WithTimeout(ctx, hostTimeout)
 	defer cancel()
 	if serverID == s.Parts.ServerID {
 		return s.GetHostResources(ctx, nil)

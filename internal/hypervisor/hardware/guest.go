@@ -24,7 +24,8 @@ func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
 		LocalTime: resolved.GetClock() == local, SecureBoot: SecureBoot(m), Plain: Plain(m), FloppyDrive: h.GetFloppyDrive(),
 	}
 	g.CDDrive = h.GetCdDrive() || g.Plain // guests with virtio drivers get a CD drive on demand, at their next start
-	g.Nested, g.Revision = record.WantsNesting(m), h.GetRevision()
+	g.Nested = record.WantsNesting(m)
+	g.ToleratePreemption = h.GetRevision() >= record.RevisionMultiqueue
 	if h.GetRevision() >= record.RevisionWatchdog {
 		g.Watchdog, g.Balloon, g.HyperV = resolved.GetWatchdog() != noWatchdog, !g.Plain, resolved.GetHyperV() == hyperV
 	}
@@ -127,10 +128,10 @@ const (
 )
 
 // MigrationConnections returns the number of connections that a live migration of the machine's guest uses. Both
-// servers have at least the QEMU of the pinned machine type, so they agree without negotiation.
+// servers have at least the QEMU of the running machine type, so they agree without negotiation.
 func MigrationConnections(m *argonv1.Machine) int {
 	h := m.GetAssignment().GetActiveHardware()
-	text, _, _ := strings.Cut(m.GetMachineVersion(), ".")
+	text, _, _ := strings.Cut(record.MachineVersion(m.GetStatus().GetMachineType()), ".")
 	major, _ := strconv.Atoi(text) // A machine without a version gets 0.
 	if h.GetRevision() < record.RevisionMultiqueue || h.GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN ||
 		major < multifdVersion {

@@ -25,7 +25,7 @@ func TestQueuesAndConnections(t *testing.T) {
 		"Xen":           {&argonv1.Hardware{Revision: now, Cpus: 1, Acceleration: xen}, nil, "10.0", 1, 1},
 	} {
 		m := &argonv1.Machine{
-			Spec: &argonv1.MachineSpec{Model: tt.model}, MachineVersion: tt.version,
+			Spec: &argonv1.MachineSpec{Model: tt.model}, Status: &argonv1.MachineStatus{MachineType: "pc-q35-" + tt.version},
 			Assignment: &argonv1.Assignment{ActiveHardware: tt.hardware},
 		}
 		if queues, _ := NICQueues(m); queues != tt.queues || MigrationConnections(m) != tt.connections {

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/hypervisor/serial"
@@ -205,7 +204,7 @@ func (b board) clock(m hypervisor.Model) string {
 	if m.LocalTime {
 		options = "base=localtime"
 	}
-	if b.IsPC() && m.Revision >= record.RevisionMultiqueue {
+	if b.IsPC() && m.ToleratePreemption {
 		options += ",driftfix=slew" // Windows keeps time by counting RTC interrupts, so QEMU must replay missed interrupts.
 	}
 	return options

@@ -37,7 +37,7 @@ func TestCommandLine(t *testing.T) {
 		"level": {
 			ID: "g", Name: "web", CPUs: 1, MemoryBytes: 128 << 20, Acceleration: hypervisor.KVM, Processor: hypervisor.V3, Dir: "/run/g",
 			CPUFeatures: []string{"smep", "ibpb"}, MachineVersion: "7.2",
-			Model:    hypervisor.Model{Revision: 2, HyperV: true, Chipset: hypervisor.Q35, Pointer: hypervisor.USB, LocalTime: true, CDDrive: true, Plain: true},
+			Model:    hypervisor.Model{ToleratePreemption: true, HyperV: true, Chipset: hypervisor.Q35, Pointer: hypervisor.USB, LocalTime: true, CDDrive: true, Plain: true},
 			Disks:    []hypervisor.Disk{{Socket: "/run/v.nbd", Export: "v", Serial: "0", Bus: hypervisor.SATA}, {Slot: 1, Socket: "/run/c.nbd", Export: "c", Serial: "1", Bus: hypervisor.CDDrive}},
 			Networks: []hypervisor.Network{{NIC: hypervisor.E1000E}},
 		},

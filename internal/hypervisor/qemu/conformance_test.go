@@ -58,5 +58,6 @@ func conforms(t *testing.T, m *argonv1.Model) {
 func migrationConnections(w *fixture) int {
 	installed := must1(version(w.t.Context(), DefaultBinary))
 	h := &argonv1.Hardware{Revision: record.HardwareRevision}
-	return hardware.MigrationConnections(&argonv1.Machine{MachineVersion: installed, Assignment: &argonv1.Assignment{ActiveHardware: h}})
+	status := &argonv1.MachineStatus{MachineType: "pc-q35-" + installed}
+	return hardware.MigrationConnections(&argonv1.Machine{Status: status, Assignment: &argonv1.Assignment{ActiveHardware: h}})
 }

@@ -30,7 +30,7 @@ func accelArgs(s hypervisor.Spec) []string {
 	if s.Model.HyperV {
 		cpu += "," + enlightenments
 	}
-	if s.Model.Revision >= record.RevisionMultiqueue {
+	if s.Model.ToleratePreemption {
 		// These features keep a vCPU from waiting for another that the host has preempted.
 		cpu += ",kvm-pv-unhalt=on"
 		if s.Model.HyperV {

@@ -103,7 +103,7 @@ var errNoProgress = errors.New("the test guest made no progress")
 // with nested virtualization, where KVM can take 30 s for what emulation does in 200 ms. The check
 // is retried because other processes that compete for the CPUs can distort the timing.
 //
-// slowdown is the factor by which the host is slower than current hardware. It is at least 1.
+// The result slowdown is how many times slower the host is than current hardware, and is at least 1.
 func (h *Hypervisor) checkKVMSpeed(ctx context.Context, path string) (slowdown int, err error) {
 	for range 2 {
 		began := time.Now()

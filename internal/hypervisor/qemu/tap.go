@@ -21,7 +21,10 @@ func (mon *monitor) passTap(ctx context.Context, n hypervisor.Network, id string
 		return nil, err
 	}
 	args := map[string]any{"type": "tap", "id": id, "fds": fds}
-	if emulated, err := mon.emulated(ctx); err != nil || emulated || !n.VhostNet {
+	if !n.VhostNet {
+		return args, nil
+	}
+	if emulated, err := mon.emulated(ctx); err != nil || emulated {
 		return args, err
 	}
 	var workers []*os.File

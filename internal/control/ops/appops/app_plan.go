@@ -226,7 +226,7 @@ func checkAppVolumes(_ *catalog.State, g *argonv1.App) error {
 // checkVolumesAvailable returns an error if the first instance could not create or mount a volume. The
 // controller reports the conflicts of other instances.
 func checkVolumesAvailable(st *catalog.State, g *argonv1.App) error {
-	is := ops.Resource{Kind: "app", Name: g.GetMeta().GetName()}
+	is := resourceOf(g)
 	for _, v := range apps.DistinctVolumes(g.GetSpec().GetVolumes()) {
 		if err := checkNotReserved(st, g, apps.VolumeName(v, 1)); err != nil {
 			return err
