@@ -9,13 +9,14 @@
 package argonv1
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -235,8 +236,10 @@ type App struct {
 	// The project's grants that were needed to admit the spec. While one of them is withdrawn, no instance
 	// is created, replaced or started. Host access that a cluster admin added is not listed.
 	RequiredGrants []HostAccess `protobuf:"varint,42,rep,packed,name=required_grants,json=requiredGrants,proto3,enum=argon.v1.HostAccess" json:"required_grants,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// For a restored share: the ID of the share whose data it continues. See Machine.original_id.
+	OriginalId    string `protobuf:"bytes,43,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *App) Reset() {
@@ -393,6 +396,13 @@ func (x *App) GetRequiredGrants() []HostAccess {
 		return x.RequiredGrants
 	}
 	return nil
+}
+
+func (x *App) GetOriginalId() string {
+	if x != nil {
+		return x.OriginalId
+	}
+	return ""
 }
 
 // FailedUpdate describes an update in which a new instance did not become healthy.
@@ -1302,7 +1312,7 @@ var File_argon_v1_app_proto protoreflect.FileDescriptor
 
 const file_argon_v1_app_proto_rawDesc = "" +
 	"\n" +
-	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdc\x05\n" +
+	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfd\x05\n" +
 	"\x03App\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x120\n" +
@@ -1328,7 +1338,9 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\n" +
 	"unverified\x18) \x01(\bR\n" +
 	"unverified\x12=\n" +
-	"\x0frequired_grants\x18* \x03(\x0e2\x14.argon.v1.HostAccessR\x0erequiredGrants\"\xbd\x01\n" +
+	"\x0frequired_grants\x18* \x03(\x0e2\x14.argon.v1.HostAccessR\x0erequiredGrants\x12\x1f\n" +
+	"\voriginal_id\x18+ \x01(\tR\n" +
+	"originalId\"\xbd\x01\n" +
 	"\fFailedUpdate\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\rR\brevision\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1f\n" +
@@ -1445,31 +1457,34 @@ func file_argon_v1_app_proto_rawDescGZIP() []byte {
 	return file_argon_v1_app_proto_rawDescData
 }
 
-var file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
-var file_argon_v1_app_proto_goTypes = []any{
-	(UpdateOrder)(0),              // 0: argon.v1.UpdateOrder
-	(DependencyCondition)(0),      // 1: argon.v1.DependencyCondition
-	(OnUpdateFailure)(0),          // 2: argon.v1.OnUpdateFailure
-	(*App)(nil),                   // 3: argon.v1.App
-	(*FailedUpdate)(nil),          // 4: argon.v1.FailedUpdate
-	(*Subvolume)(nil),             // 5: argon.v1.Subvolume
-	(*SubvolumeSnapshot)(nil),     // 6: argon.v1.SubvolumeSnapshot
-	(*AppSpec)(nil),               // 7: argon.v1.AppSpec
-	(*BackupHooks)(nil),           // 8: argon.v1.BackupHooks
-	(*AppDependency)(nil),         // 9: argon.v1.AppDependency
-	(*Job)(nil),                   // 10: argon.v1.Job
-	(*AppVolume)(nil),             // 11: argon.v1.AppVolume
-	(*AppRevision)(nil),           // 12: argon.v1.AppRevision
-	nil,                           // 13: argon.v1.AppSpec.ServerLabelsEntry
-	(*Meta)(nil),                  // 14: argon.v1.Meta
-	(DesiredState)(0),             // 15: argon.v1.DesiredState
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
-	(HostAccess)(0),               // 17: argon.v1.HostAccess
-	(*MachineSpec)(nil),           // 18: argon.v1.MachineSpec
-	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
-	(*Storage)(nil),               // 20: argon.v1.Storage
-}
+var (
+	file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+	file_argon_v1_app_proto_msgTypes  = make([]protoimpl.MessageInfo, 11)
+	file_argon_v1_app_proto_goTypes   = []any{
+		UpdateOrder(0),                // 0: argon.v1.UpdateOrder
+		DependencyCondition(0),        // 1: argon.v1.DependencyCondition
+		OnUpdateFailure(0),            // 2: argon.v1.OnUpdateFailure
+		(*App)(nil),                   // 3: argon.v1.App
+		(*FailedUpdate)(nil),          // 4: argon.v1.FailedUpdate
+		(*Subvolume)(nil),             // 5: argon.v1.Subvolume
+		(*SubvolumeSnapshot)(nil),     // 6: argon.v1.SubvolumeSnapshot
+		(*AppSpec)(nil),               // 7: argon.v1.AppSpec
+		(*BackupHooks)(nil),           // 8: argon.v1.BackupHooks
+		(*AppDependency)(nil),         // 9: argon.v1.AppDependency
+		(*Job)(nil),                   // 10: argon.v1.Job
+		(*AppVolume)(nil),             // 11: argon.v1.AppVolume
+		(*AppRevision)(nil),           // 12: argon.v1.AppRevision
+		nil,                           // 13: argon.v1.AppSpec.ServerLabelsEntry
+		(*Meta)(nil),                  // 14: argon.v1.Meta
+		DesiredState(0),               // 15: argon.v1.DesiredState
+		(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+		HostAccess(0),                 // 17: argon.v1.HostAccess
+		(*MachineSpec)(nil),           // 18: argon.v1.MachineSpec
+		(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
+		(*Storage)(nil),               // 20: argon.v1.Storage
+	}
+)
+
 var file_argon_v1_app_proto_depIdxs = []int32{
 	14, // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
 	7,  // 1: argon.v1.App.spec:type_name -> argon.v1.AppSpec

@@ -9,11 +9,12 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -39,6 +40,8 @@ type BackupDefinition struct {
 	Networks []*Network      `protobuf:"bytes,8,rep,name=networks,proto3" json:"networks,omitempty"`
 	// The IDs of the app's instances, keyed by their IP addresses.
 	InstanceAddresses map[string]string `protobuf:"bytes,21,rep,name=instance_addresses,json=instanceAddresses,proto3" json:"instance_addresses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The original IDs of the shares that the workload mounts, keyed by their names.
+	ShareIds map[string]string `protobuf:"bytes,22,rep,name=share_ids,json=shareIds,proto3" json:"share_ids,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Of the remaining fields, a workload's backup has only firewall_rules and machines.
 	Settings      *Settings       `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
 	Projects      []*Project      `protobuf:"bytes,10,rep,name=projects,proto3" json:"projects,omitempty"`
@@ -148,6 +151,13 @@ func (x *BackupDefinition) GetNetworks() []*Network {
 func (x *BackupDefinition) GetInstanceAddresses() map[string]string {
 	if x != nil {
 		return x.InstanceAddresses
+	}
+	return nil
+}
+
+func (x *BackupDefinition) GetShareIds() map[string]string {
+	if x != nil {
+		return x.ShareIds
 	}
 	return nil
 }
@@ -301,7 +311,8 @@ var File_argon_v1_backup_definition_proto protoreflect.FileDescriptor
 
 const file_argon_v1_backup_definition_proto_rawDesc = "" +
 	"\n" +
-	" argon/v1/backup_definition.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\"argon/v1/device_pool_service.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\xcf\t\n" +
+	" argon/v1/backup_definition.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\"argon/v1/device_pool_service.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\xd3\n" +
+	"\n" +
 	"\x10BackupDefinition\x12+\n" +
 	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x124\n" +
 	"\n" +
@@ -313,7 +324,8 @@ const file_argon_v1_backup_definition_proto_rawDesc = "" +
 	"\x06images\x18\x06 \x03(\v2\x0f.argon.v1.ImageR\x06images\x120\n" +
 	"\asecrets\x18\a \x03(\v2\x16.argon.v1.BackupSecretR\asecrets\x12-\n" +
 	"\bnetworks\x18\b \x03(\v2\x11.argon.v1.NetworkR\bnetworks\x12`\n" +
-	"\x12instance_addresses\x18\x15 \x03(\v21.argon.v1.BackupDefinition.InstanceAddressesEntryR\x11instanceAddresses\x12.\n" +
+	"\x12instance_addresses\x18\x15 \x03(\v21.argon.v1.BackupDefinition.InstanceAddressesEntryR\x11instanceAddresses\x12E\n" +
+	"\tshare_ids\x18\x16 \x03(\v2(.argon.v1.BackupDefinition.ShareIdsEntryR\bshareIds\x12.\n" +
 	"\bsettings\x18\t \x01(\v2\x12.argon.v1.SettingsR\bsettings\x12-\n" +
 	"\bprojects\x18\n" +
 	" \x03(\v2\x11.argon.v1.ProjectR\bprojects\x12$\n" +
@@ -329,6 +341,9 @@ const file_argon_v1_backup_definition_proto_rawDesc = "" +
 	"\vcovered_ids\x18\x14 \x03(\v2*.argon.v1.BackupDefinition.CoveredIdsEntryR\n" +
 	"coveredIds\x1aD\n" +
 	"\x16InstanceAddressesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
+	"\rShareIdsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a=\n" +
 	"\x0fCoveredIdsEntry\x12\x10\n" +
@@ -351,61 +366,66 @@ func file_argon_v1_backup_definition_proto_rawDescGZIP() []byte {
 	return file_argon_v1_backup_definition_proto_rawDescData
 }
 
-var file_argon_v1_backup_definition_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
-var file_argon_v1_backup_definition_proto_goTypes = []any{
-	(*BackupDefinition)(nil), // 0: argon.v1.BackupDefinition
-	(*BackupSecret)(nil),     // 1: argon.v1.BackupSecret
-	nil,                      // 2: argon.v1.BackupDefinition.InstanceAddressesEntry
-	nil,                      // 3: argon.v1.BackupDefinition.CoveredIdsEntry
-	(*Machine)(nil),          // 4: argon.v1.Machine
-	(*Checkpoint)(nil),       // 5: argon.v1.Checkpoint
-	(*App)(nil),              // 6: argon.v1.App
-	(*ShareSpec)(nil),        // 7: argon.v1.ShareSpec
-	(*Volume)(nil),           // 8: argon.v1.Volume
-	(*Image)(nil),            // 9: argon.v1.Image
-	(*Network)(nil),          // 10: argon.v1.Network
-	(*Settings)(nil),         // 11: argon.v1.Settings
-	(*Project)(nil),          // 12: argon.v1.Project
-	(*User)(nil),             // 13: argon.v1.User
-	(*Group)(nil),            // 14: argon.v1.Group
-	(*Notifier)(nil),         // 15: argon.v1.Notifier
-	(*DevicePool)(nil),       // 16: argon.v1.DevicePool
-	(*FirewallRule)(nil),     // 17: argon.v1.FirewallRule
-	(*FloatingIP)(nil),       // 18: argon.v1.FloatingIP
-	(*BackupPolicy)(nil),     // 19: argon.v1.BackupPolicy
-	(*Meta)(nil),             // 20: argon.v1.Meta
-	(*BackupSubject)(nil),    // 21: argon.v1.BackupSubject
-	(*Registry)(nil),         // 22: argon.v1.Registry
-}
+var (
+	file_argon_v1_backup_definition_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+	file_argon_v1_backup_definition_proto_goTypes  = []any{
+		(*BackupDefinition)(nil), // 0: argon.v1.BackupDefinition
+		(*BackupSecret)(nil),     // 1: argon.v1.BackupSecret
+		nil,                      // 2: argon.v1.BackupDefinition.InstanceAddressesEntry
+		nil,                      // 3: argon.v1.BackupDefinition.ShareIdsEntry
+		nil,                      // 4: argon.v1.BackupDefinition.CoveredIdsEntry
+		(*Machine)(nil),          // 5: argon.v1.Machine
+		(*Checkpoint)(nil),       // 6: argon.v1.Checkpoint
+		(*App)(nil),              // 7: argon.v1.App
+		(*ShareSpec)(nil),        // 8: argon.v1.ShareSpec
+		(*Volume)(nil),           // 9: argon.v1.Volume
+		(*Image)(nil),            // 10: argon.v1.Image
+		(*Network)(nil),          // 11: argon.v1.Network
+		(*Settings)(nil),         // 12: argon.v1.Settings
+		(*Project)(nil),          // 13: argon.v1.Project
+		(*User)(nil),             // 14: argon.v1.User
+		(*Group)(nil),            // 15: argon.v1.Group
+		(*Notifier)(nil),         // 16: argon.v1.Notifier
+		(*DevicePool)(nil),       // 17: argon.v1.DevicePool
+		(*FirewallRule)(nil),     // 18: argon.v1.FirewallRule
+		(*FloatingIP)(nil),       // 19: argon.v1.FloatingIP
+		(*BackupPolicy)(nil),     // 20: argon.v1.BackupPolicy
+		(*Meta)(nil),             // 21: argon.v1.Meta
+		(*BackupSubject)(nil),    // 22: argon.v1.BackupSubject
+		(*Registry)(nil),         // 23: argon.v1.Registry
+	}
+)
+
 var file_argon_v1_backup_definition_proto_depIdxs = []int32{
-	4,  // 0: argon.v1.BackupDefinition.machine:type_name -> argon.v1.Machine
-	5,  // 1: argon.v1.BackupDefinition.checkpoint:type_name -> argon.v1.Checkpoint
-	6,  // 2: argon.v1.BackupDefinition.app:type_name -> argon.v1.App
-	7,  // 3: argon.v1.BackupDefinition.share:type_name -> argon.v1.ShareSpec
-	8,  // 4: argon.v1.BackupDefinition.volumes:type_name -> argon.v1.Volume
-	9,  // 5: argon.v1.BackupDefinition.images:type_name -> argon.v1.Image
+	5,  // 0: argon.v1.BackupDefinition.machine:type_name -> argon.v1.Machine
+	6,  // 1: argon.v1.BackupDefinition.checkpoint:type_name -> argon.v1.Checkpoint
+	7,  // 2: argon.v1.BackupDefinition.app:type_name -> argon.v1.App
+	8,  // 3: argon.v1.BackupDefinition.share:type_name -> argon.v1.ShareSpec
+	9,  // 4: argon.v1.BackupDefinition.volumes:type_name -> argon.v1.Volume
+	10, // 5: argon.v1.BackupDefinition.images:type_name -> argon.v1.Image
 	1,  // 6: argon.v1.BackupDefinition.secrets:type_name -> argon.v1.BackupSecret
-	10, // 7: argon.v1.BackupDefinition.networks:type_name -> argon.v1.Network
+	11, // 7: argon.v1.BackupDefinition.networks:type_name -> argon.v1.Network
 	2,  // 8: argon.v1.BackupDefinition.instance_addresses:type_name -> argon.v1.BackupDefinition.InstanceAddressesEntry
-	11, // 9: argon.v1.BackupDefinition.settings:type_name -> argon.v1.Settings
-	12, // 10: argon.v1.BackupDefinition.projects:type_name -> argon.v1.Project
-	13, // 11: argon.v1.BackupDefinition.users:type_name -> argon.v1.User
-	14, // 12: argon.v1.BackupDefinition.groups:type_name -> argon.v1.Group
-	15, // 13: argon.v1.BackupDefinition.notifiers:type_name -> argon.v1.Notifier
-	16, // 14: argon.v1.BackupDefinition.device_pools:type_name -> argon.v1.DevicePool
-	17, // 15: argon.v1.BackupDefinition.firewall_rules:type_name -> argon.v1.FirewallRule
-	18, // 16: argon.v1.BackupDefinition.floating_ips:type_name -> argon.v1.FloatingIP
-	19, // 17: argon.v1.BackupDefinition.policies:type_name -> argon.v1.BackupPolicy
-	20, // 18: argon.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
-	21, // 19: argon.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
-	3,  // 20: argon.v1.BackupDefinition.covered_ids:type_name -> argon.v1.BackupDefinition.CoveredIdsEntry
-	20, // 21: argon.v1.BackupSecret.meta:type_name -> argon.v1.Meta
-	22, // 22: argon.v1.BackupSecret.registry:type_name -> argon.v1.Registry
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	3,  // 9: argon.v1.BackupDefinition.share_ids:type_name -> argon.v1.BackupDefinition.ShareIdsEntry
+	12, // 10: argon.v1.BackupDefinition.settings:type_name -> argon.v1.Settings
+	13, // 11: argon.v1.BackupDefinition.projects:type_name -> argon.v1.Project
+	14, // 12: argon.v1.BackupDefinition.users:type_name -> argon.v1.User
+	15, // 13: argon.v1.BackupDefinition.groups:type_name -> argon.v1.Group
+	16, // 14: argon.v1.BackupDefinition.notifiers:type_name -> argon.v1.Notifier
+	17, // 15: argon.v1.BackupDefinition.device_pools:type_name -> argon.v1.DevicePool
+	18, // 16: argon.v1.BackupDefinition.firewall_rules:type_name -> argon.v1.FirewallRule
+	19, // 17: argon.v1.BackupDefinition.floating_ips:type_name -> argon.v1.FloatingIP
+	20, // 18: argon.v1.BackupDefinition.policies:type_name -> argon.v1.BackupPolicy
+	21, // 19: argon.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
+	22, // 20: argon.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
+	4,  // 21: argon.v1.BackupDefinition.covered_ids:type_name -> argon.v1.BackupDefinition.CoveredIdsEntry
+	21, // 22: argon.v1.BackupSecret.meta:type_name -> argon.v1.Meta
+	23, // 23: argon.v1.BackupSecret.registry:type_name -> argon.v1.Registry
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_backup_definition_proto_init() }
@@ -435,7 +455,7 @@ func file_argon_v1_backup_definition_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_backup_definition_proto_rawDesc), len(file_argon_v1_backup_definition_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

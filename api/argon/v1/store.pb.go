@@ -9,12 +9,13 @@
 package argonv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -344,8 +345,10 @@ type StoreStatus struct {
 	Scrubbed *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=scrubbed,proto3" json:"scrubbed,omitempty"`
 	// The number of placement groups of the RBD pool in which a scrub found differences.
 	InconsistentGroups uint32 `protobuf:"varint,21,opt,name=inconsistent_groups,json=inconsistentGroups,proto3" json:"inconsistent_groups,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// For an external store: the sorted IP addresses of its monitors and OSDs, as last observed. At most 4,096.
+	DaemonAddresses []string `protobuf:"bytes,22,rep,name=daemon_addresses,json=daemonAddresses,proto3" json:"daemon_addresses,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *StoreStatus) Reset() {
@@ -432,6 +435,13 @@ func (x *StoreStatus) GetInconsistentGroups() uint32 {
 		return x.InconsistentGroups
 	}
 	return 0
+}
+
+func (x *StoreStatus) GetDaemonAddresses() []string {
+	if x != nil {
+		return x.DaemonAddresses
+	}
+	return nil
 }
 
 // CephDeployment describes the Ceph daemons that run on the cluster's servers.
@@ -766,7 +776,7 @@ const file_argon_v1_store_proto_rawDesc = "" +
 	"key_secret\x18\x04 \x01(\tR\tkeySecret\x12\x12\n" +
 	"\x04pool\x18\x05 \x01(\tR\x04pool\x12\x1f\n" +
 	"\vfile_system\x18\x06 \x01(\tR\n" +
-	"fileSystem\"\xc8\x02\n" +
+	"fileSystem\"\xf3\x02\n" +
 	"\vStoreStatus\x12-\n" +
 	"\x06health\x18\x01 \x01(\x0e2\x15.argon.v1.StoreHealthR\x06health\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1d\n" +
@@ -776,7 +786,8 @@ const file_argon_v1_store_proto_rawDesc = "" +
 	"\x04full\x18\x05 \x01(\bR\x04full\x12-\n" +
 	"\x12redundancy_reduced\x18\x06 \x01(\bR\x11redundancyReduced\x126\n" +
 	"\bscrubbed\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\bscrubbed\x12/\n" +
-	"\x13inconsistent_groups\x18\x15 \x01(\rR\x12inconsistentGroups\"\x85\x02\n" +
+	"\x13inconsistent_groups\x18\x15 \x01(\rR\x12inconsistentGroups\x12)\n" +
+	"\x10daemon_addresses\x18\x16 \x03(\tR\x0fdaemonAddresses\"\x85\x02\n" +
 	"\x0eCephDeployment\x12\x1a\n" +
 	"\breplicas\x18\x01 \x01(\rR\breplicas\x121\n" +
 	"\bmonitors\x18\x02 \x03(\v2\x15.argon.v1.CephMonitorR\bmonitors\x12(\n" +
@@ -833,21 +844,24 @@ func file_argon_v1_store_proto_rawDescGZIP() []byte {
 	return file_argon_v1_store_proto_rawDescData
 }
 
-var file_argon_v1_store_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
-var file_argon_v1_store_proto_goTypes = []any{
-	(StoreHealth)(0),              // 0: argon.v1.StoreHealth
-	(CephDiskPhase)(0),            // 1: argon.v1.CephDiskPhase
-	(*Store)(nil),                 // 2: argon.v1.Store
-	(*CephConnection)(nil),        // 3: argon.v1.CephConnection
-	(*StoreStatus)(nil),           // 4: argon.v1.StoreStatus
-	(*CephDeployment)(nil),        // 5: argon.v1.CephDeployment
-	(*CephMonitor)(nil),           // 6: argon.v1.CephMonitor
-	(*CephDisk)(nil),              // 7: argon.v1.CephDisk
-	(*Meta)(nil),                  // 8: argon.v1.Meta
-	(VolumeStore)(0),              // 9: argon.v1.VolumeStore
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
-}
+var (
+	file_argon_v1_store_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+	file_argon_v1_store_proto_msgTypes  = make([]protoimpl.MessageInfo, 6)
+	file_argon_v1_store_proto_goTypes   = []any{
+		StoreHealth(0),                // 0: argon.v1.StoreHealth
+		CephDiskPhase(0),              // 1: argon.v1.CephDiskPhase
+		(*Store)(nil),                 // 2: argon.v1.Store
+		(*CephConnection)(nil),        // 3: argon.v1.CephConnection
+		(*StoreStatus)(nil),           // 4: argon.v1.StoreStatus
+		(*CephDeployment)(nil),        // 5: argon.v1.CephDeployment
+		(*CephMonitor)(nil),           // 6: argon.v1.CephMonitor
+		(*CephDisk)(nil),              // 7: argon.v1.CephDisk
+		(*Meta)(nil),                  // 8: argon.v1.Meta
+		VolumeStore(0),                // 9: argon.v1.VolumeStore
+		(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
+	}
+)
+
 var file_argon_v1_store_proto_depIdxs = []int32{
 	8,  // 0: argon.v1.Store.meta:type_name -> argon.v1.Meta
 	9,  // 1: argon.v1.Store.type:type_name -> argon.v1.VolumeStore
