@@ -232,3 +232,41 @@ func TestRestoreOfFailingApp(t *testing.T) {
 	c.fails("backup restore app/broken --as copy", "the workload has not started")
 	c.job("restore app/broken --as stopped --stopped")
 }
+
+// The backup of a paused update also has the last working image, which the other cluster lacks.
+func TestRestoreOfPausedUpdate(t *testing.T) {
+	t.Parallel()
+	harness.NeedRoot(t)
+	site := devcluster.Options{Servers: 1, Netns: true}
+	c := newBackupCluster(t, site)
+	c.do("app run web --volume data:/data,size=64MiB --publish 8081:80", harness.Program(t))
+	c.expectPage("/add", "1")
+	c.fails("app update web "+shellImage(t)+" -- false", "update paused")
+	c.job("create app/web")
+
+	other := c.another(site)
+	other.fails("backup restore app/web", "argon app rollback web")
+	other.do("app rollback web")
+	other.expectPage("/add", "2")
+}
+
+func TestRestoreMountsNoOtherShare(t *testing.T) {
+	t.Parallel()
+	harness.NeedRoot(t)
+	c := newBackupCluster(t, devcluster.Options{Servers: 1, Netns: true})
+	const createShare, removeShare = "share create home --size 320MiB", "share rm home --yes"
+	c.do(createShare)
+	c.do("volume create disk --size 1MiB")
+	c.do("machine create vm --volume disk --share home:/mnt --stopped")
+	c.job("create share/home")
+	c.job("create machine/vm")
+	c.do("machine rm vm --yes")
+	c.do(removeShare)
+
+	c.do(createShare)
+	c.contains(c.job("restore machine/vm --as stranger").GetWarnings(), "share home is not mounted")
+	c.do(removeShare) // This fails while a machine has access.
+	c.job("restore share/home")
+	c.job("restore machine/vm --as heir")
+	c.fails(removeShare, "heir")
+}

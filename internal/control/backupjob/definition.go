@@ -20,10 +20,8 @@ import (
 	"github.com/argon-cluster/argon/internal/control/ops/accessops"
 	"github.com/argon-cluster/argon/internal/control/ops/networkops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/control/workload/shares"
 )
-
-const pausedUpdateWarning = "the backup was made during a paused update: it has only the failed revision, " +
-	"and an app that is created from it cannot be rolled back"
 
 // define collects the records that a restore needs in order to recreate the subject (invariant B1).
 func (j *job) define(ctx context.Context, c *capture) (d *argonv1.BackupDefinition, err error) {
@@ -46,7 +44,7 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *argonv1.Backup
 		return nil, err
 	}
 	if c.App != nil {
-		d.App.History, d.Machine = nil, catalog.Named(&st.Machines, apps.Name(c.App, 1))
+		d.App.History, d.Machine = rollbackTarget(c.App), catalog.Named(&st.Machines, apps.Name(c.App, 1))
 		addresses := networkops.Successors{}
 		for m := range st.InstancesOf(c.App.GetMeta().GetId()) {
 			addresses.AddAddresses(m, m.GetMeta().GetId())
@@ -58,13 +56,16 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *argonv1.Backup
 			d.Networks, d.FirewallRules = append(d.Networks, n), slices.AppendSeq(d.FirewallRules, st.RulesFor(nic.GetNetworkId()))
 		}
 	}
-	for _, id := range st.ImagesToRun(&argonv1.Machine{Meta: c.Meta, Spec: c.Spec()}) {
-		if i := st.Images.Get(id); i != nil {
-			d.Images = append(d.Images, i)
-		}
+	d.ShareIds = map[string]string{}
+	for _, mount := range c.Spec().GetShares() {
+		d.ShareIds[mount.GetName()] = record.OriginalID(shares.Named(st, mount.GetName()))
 	}
-	for _, use := range c.Spec().GetContainer().GetSecrets() {
-		if err := j.addSecret(ctx, d, catalog.Named(&st.Secrets, use.GetName()), use.GetVersion()); err != nil {
+	specs := []*argonv1.MachineSpec{c.Spec()}
+	for _, r := range d.GetApp().GetHistory() {
+		specs = append(specs, r.GetSpec().GetTemplate())
+	}
+	for _, spec := range specs {
+		if err := j.addInputs(ctx, st, d, &argonv1.Machine{Meta: c.Meta, Spec: spec}); err != nil {
 			return nil, err
 		}
 	}
@@ -72,11 +73,35 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *argonv1.Backup
 	return d, nil
 }
 
-// warnOfOmissions reports the revisions and volumes that the workload uses, but that the backup lacks.
-func (j *job) warnOfOmissions(c *capture) {
-	if c.App.GetUpdatePaused() {
-		j.warnf(pausedUpdateWarning)
+// rollbackTarget returns the last working revision of an app whose update is incomplete. The current revision may
+// never work, so a backup of it alone could not bring the app back.
+func rollbackTarget(g *argonv1.App) []*argonv1.AppRevision {
+	if i := apps.RollbackTarget(g); i >= 0 && g.GetUnverified() && !g.GetHistory()[i].GetUnverified() {
+		return g.GetHistory()[i : i+1]
 	}
+	return nil
+}
+
+// addInputs adds the images and the secrets that a machine needs, unless the definition has them.
+func (j *job) addInputs(ctx context.Context, st *catalog.State, d *argonv1.BackupDefinition, m *argonv1.Machine) error {
+	for _, id := range st.ImagesToRun(m) {
+		if i := st.Images.Get(id); i != nil && !slices.Contains(d.GetImages(), i) {
+			d.Images = append(d.Images, i)
+		}
+	}
+	for _, use := range m.GetSpec().GetContainer().GetSecrets() {
+		if slices.ContainsFunc(d.GetSecrets(), func(s *argonv1.BackupSecret) bool { return s.GetMeta().GetName() == use.GetName() }) {
+			continue
+		}
+		if err := j.addSecret(ctx, d, catalog.Named(&st.Secrets, use.GetName()), use.GetVersion()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// warnOfOmissions reports the volumes that the workload uses, but that the backup lacks.
+func (j *job) warnOfOmissions(c *capture) {
 	for _, v := range c.Volumes {
 		if !slices.Contains(c.Data(), v) {
 			j.warnf("volume %s is excluded, and would be restored empty", v.GetMeta().GetName())

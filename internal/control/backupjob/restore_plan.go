@@ -315,6 +315,9 @@ func (p *plan) app(st *catalog.State) (err error) {
 	saved := p.definition.GetApp()
 	g := &argonv1.App{Spec: proto.CloneOf(saved.GetSpec()), Desired: desiredStopped, Restricted: saved.GetRestricted()}
 	g.RequiredGrants = saved.GetRequiredGrants()
+	if record.IsShare(saved) {
+		g.OriginalId = record.OriginalID(saved)
+	}
 	if g.Meta, err = p.meta(saved.GetMeta()); err != nil {
 		return err
 	}
@@ -343,17 +346,36 @@ func (p *plan) app(st *catalog.State) (err error) {
 	if err := p.keepAppRestrictions(g); err != nil {
 		return err
 	}
+	p.stopIfMountDropped(saved, g)
 	p.instanceAddresses(st, g)
 	p.leaveMissingGroup(st, g.GetSpec().GetTemplate().GetContainer())
+	p.keepRollbackTarget(st, g)
 	if err := appops.PlanRestore(st, p.txn, p.old.App, g, p.Now()); err != nil {
 		return err
 	}
 	p.startAwaitedJobs(st, g)
-	if saved.GetUpdatePaused() {
-		p.notef(pausedUpdateWarning)
-	}
 	instances, successors := p.instances(st, g)
 	return p.firewall(st, instances, successors)
+}
+
+// keepRollbackTarget continues the update that was incomplete in the backup, so that a new app can be rolled back.
+// The earlier revision differs only in its container, because the firewall rules cover only the restored NICs.
+func (p *plan) keepRollbackTarget(st *catalog.State, g *argonv1.App) {
+	history := p.definition.GetApp().GetHistory()
+	if len(history) == 0 || p.old.App != nil || p.isDrill() {
+		return
+	}
+	earlier, container := proto.CloneOf(g), proto.CloneOf(history[0].GetSpec().GetTemplate().GetContainer())
+	apply.Rename(container, p.newName)
+	p.leaveMissingGroup(st, container)
+	earlier.Spec.Template.Container = container
+	if err := appops.Validate(st, earlier); err != nil {
+		p.notef("the backup was made during an update, which cannot be rolled back here: %v", err)
+		return
+	}
+	p.notef("the backup was made during an update: if the app does not work, roll it back")
+	g.History = []*argonv1.AppRevision{{Revision: 1, Spec: earlier.GetSpec(), Since: timestamppb.New(p.Now())}}
+	g.Updating, g.Unverified = true, true
 }
 
 // mountName returns the name under which a saved volume is restored. The name can contain {instance}.
@@ -413,11 +435,14 @@ func (p *plan) instanceAddresses(st *catalog.State, g *argonv1.App) {
 	p.chooseAddresses(st, cmp.Or(catalog.Named(&st.Machines, apps.Name(g, 1)).GetMeta(), g.GetMeta()), nics)
 }
 
-// adaptSpec translates the references in a spec, and drops the ports that cannot be published.
+// newName translates a reference in the backup.
+func (p *plan) newName(ref apply.Reference) string {
+	return cmp.Or(p.names[ops.Resource{Kind: ref.Kind, Name: ref.Name}], ref.Name)
+}
+
+// adaptSpec translates the references in a spec, and drops the mounts and the ports that the workload cannot have.
 func (p *plan) adaptSpec(st *catalog.State, s *argonv1.MachineSpec) {
-	apply.Rename(s, func(ref apply.Reference) string {
-		return cmp.Or(p.names[ops.Resource{Kind: ref.Kind, Name: ref.Name}], ref.Name)
-	})
+	apply.Rename(s, p.newName)
 	if p.isDrill() {
 		isolate(s)
 	}
@@ -428,7 +453,7 @@ func (p *plan) adaptSpec(st *catalog.State, s *argonv1.MachineSpec) {
 			nic.Aliases, nic.AllowedIps, nic.AllowedMacs = nil, nil, nil
 		}
 	}
-	p.noteOtherShares(st, s)
+	p.dropOtherShares(st, s)
 	s.Ports = slices.DeleteFunc(s.Ports, func(port *argonv1.PublishedPort) bool {
 		err := machineops.CheckPortsFree(st, p.to.GetName(), []*argonv1.PublishedPort{port})
 		if err != nil {
@@ -438,19 +463,16 @@ func (p *plan) adaptSpec(st *catalog.State, s *argonv1.MachineSpec) {
 	})
 }
 
-// noteOtherShares reports the shares that a new workload mounts, but that its original cannot have mounted.
-// The mounts stay, because such a share may have been restored for this workload.
-func (p *plan) noteOtherShares(st *catalog.State, s *argonv1.MachineSpec) {
-	for _, mount := range s.GetShares() {
-		share := shares.Named(st, mount.GetName())
-		if share == nil || p.old.Meta != nil || p.createdDuringJob(share) {
-			continue
+// dropOtherShares keeps a new workload from a share that only has the name of the share that its original mounted.
+func (p *plan) dropOtherShares(st *catalog.State, s *argonv1.MachineSpec) {
+	s.Shares = slices.DeleteFunc(s.Shares, func(mount *argonv1.ShareMount) bool {
+		share, savedID := shares.Named(st, mount.GetName()), p.definition.GetShareIds()[mount.GetName()]
+		if share == nil || p.old.Meta != nil || backups.MatchesID(savedID, record.OriginalID(share)) {
+			return false
 		}
-		newer := share.GetMeta().GetCreated().AsTime().After(p.backup.GetTime().AsTime())
-		if newer || p.to.GetProject() != p.backup.GetSubject().GetProject() {
-			p.notef("share %s is not the original share: check that the workload should have access", mount.GetName())
-		}
-	}
+		p.notef("share %s is not mounted, because it is neither the original share nor restored from it", mount.GetName())
+		return true
+	})
 }
 
 // dropMissing removes the shares and devices that this cluster lacks from a machine's spec.

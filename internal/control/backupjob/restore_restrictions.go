@@ -58,15 +58,15 @@ func (p *plan) keepAppRestrictions(g *argonv1.App) error {
 			mount.ReadOnly = true
 		}
 	}
-	mounts := len(s.GetTemplate().GetShares())
-	if err := p.keepRestrictions(s.GetTemplate()); err != nil {
-		return err
-	}
-	if len(s.GetTemplate().GetShares()) < mounts {
+	return p.keepRestrictions(s.GetTemplate())
+}
+
+// stopIfMountDropped stops a restored app that lacks one of the saved share mounts.
+func (p *plan) stopIfMountDropped(saved, g *argonv1.App) {
+	if len(g.GetSpec().GetTemplate().GetShares()) < len(saved.GetSpec().GetTemplate().GetShares()) {
 		p.notef("the app is stopped, because it would write to its temporary layer instead of a removed share mount")
 		g.Desired = desiredStopped
 	}
-	return nil
 }
 
 // isNowReadOnly reports whether the volume of a saved mount is now read-only at that path, or at all its paths.

@@ -64,6 +64,7 @@ func TestRestoreInPlaceKeepsRestrictions(t *testing.T) {
 			if err := p.keepAppRestrictions(g); err != nil {
 				t.Fatal(err)
 			}
+			p.stopIfMountDropped(appWith(t, tc.saved), g)
 			want, stopped := appWith(t, cmp.Or(tc.want, tc.current)).GetSpec(), g.GetDesired() == desiredStopped
 			if !proto.Equal(g.GetSpec(), want) || stopped != tc.stops || len(p.notes) == 0 {
 				t.Errorf("got %v with the notes %q; want %v, stopped = %v and a note", g, p.notes, want, tc.stops)

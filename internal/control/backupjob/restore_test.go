@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/encoding/prototext"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -116,11 +115,13 @@ func TestServiceWarnsOfOmittedVolume(t *testing.T) {
 	}
 }
 
-func TestBackupWarnsOfPausedUpdate(t *testing.T) {
-	j, g := &job{}, &argonv1.App{UpdatePaused: true}
-	j.warnOfOmissions(&capture{state: catalog.NewState(), Workload: backups.Workload{App: g}})
-	if len(j.warnings) != 1 {
-		t.Errorf("got warnings %q, want one about the update", j.warnings)
+func TestOnlyAnIncompleteUpdateKeepsItsRollbackTarget(t *testing.T) {
+	history := []*argonv1.AppRevision{{Revision: 1}, {Revision: 2}, {Revision: 3, Failure: "crashed"}}
+	if got := rollbackTarget(&argonv1.App{History: history, Unverified: true}); len(got) != 1 || got[0].GetRevision() != 2 {
+		t.Errorf("during an update: got %v, want revision 2", got)
+	}
+	if got := rollbackTarget(&argonv1.App{History: history}); got != nil {
+		t.Errorf("after an update: got %v", got)
 	}
 }
 
@@ -147,13 +148,25 @@ func TestRestoreStartsAwaitedJob(t *testing.T) {
 	}
 }
 
-func TestRestoreWarnsOfNewerShare(t *testing.T) {
-	st, p, share := catalog.NewState(), planOver(nil), appWith(t, `template {container {export {}}}`)
-	p.job, share.Meta = &job{}, &argonv1.Meta{Id: "home", Name: "home", Created: timestamppb.Now()}
-	st.Apps.Put("home", share)
-	p.noteOtherShares(st, &argonv1.MachineSpec{Shares: []*argonv1.ShareMount{{Name: "home"}}})
-	if len(p.notes) != 1 {
-		t.Errorf("got the notes %q, want one about the share", p.notes)
+func TestRestoreMountsOnlyTheOriginalShare(t *testing.T) {
+	for name, tc := range map[string]struct {
+		savedID, id, originalID string
+		mounts                  int
+	}{
+		"the original":            {"old", "old", "", 1},
+		"a restored share":        {"old", "new", "old", 1},
+		"a namesake":              {"old", "new", "", 0},
+		"another restored share":  {"old", "new", "other", 0},
+		"a backup without the ID": {"", "new", "", 1},
+	} {
+		st, p, share := catalog.NewState(), planOver(nil), appWith(t, `template {container {export {}}}`)
+		p.definition = &argonv1.BackupDefinition{ShareIds: map[string]string{"home": tc.savedID}}
+		share.Meta, share.OriginalId = &argonv1.Meta{Id: tc.id, Name: "home"}, tc.originalID
+		st.Apps.Put(tc.id, share)
+		spec := &argonv1.MachineSpec{Shares: []*argonv1.ShareMount{{Name: "home"}}}
+		if p.dropOtherShares(st, spec); len(spec.GetShares()) != tc.mounts || len(p.notes) != 1-tc.mounts {
+			t.Errorf("%s: got the mounts %v and the notes %q, want %d mounts", name, spec.GetShares(), p.notes, tc.mounts)
+		}
 	}
 }
 

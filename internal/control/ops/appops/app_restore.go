@@ -15,7 +15,7 @@ import (
 // stopped app that g replaces, or nil. The state must already have g's volumes.
 func PlanRestore(st *catalog.State, txn *catalog.Txn, old, g *argonv1.App, now time.Time) error {
 	if old == nil {
-		g.Revision = 1
+		g.Revision = uint32(1 + len(g.GetHistory()))
 		if err := planApp(st, g); err != nil {
 			return err
 		}
