@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log/slog"
 	"net/http"
+	"net/netip"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -84,7 +85,7 @@ type Options struct {
 	// services runs Ceph's daemons. It is nil if this server cannot run them.
 	services cephnode.Supervisor
 	// blockCeph is cephnode.Reconciler.BlockPorts.
-	blockCeph func(bool) error
+	blockCeph func(bool, []netip.Addr) error
 	// The runner field runs the processes of app instances. The guests field gives access to the
 	// processes of all workloads on this server. Both are nil if the server runs no workloads.
 	runner, guests proc.Runner

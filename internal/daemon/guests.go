@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -57,9 +58,11 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 		return err
 	}
 	o.Containment, o.Confinement = about.Text, o.users.Describe()
-	o.NoOutboundReason = confine.BlockLoopback(about.Groups, o.clusterPorts(cephnode.Deployed(p.cephSockets())))
+	o.NoOutboundReason = confine.BlockLoopback(about.Groups, o.clusterPorts(cephnode.PortsBlocked(p.cephSockets()), nil))
 	if o.NoOutboundReason == "" {
-		o.blockCeph = func(block bool) error { return loopback.Block(about.Groups, o.clusterPorts(block)) }
+		o.blockCeph = func(block bool, hosts []netip.Addr) error {
+			return loopback.Block(about.Groups, o.clusterPorts(block, hosts))
+		}
 	}
 	o.Log.Info("guest containment: " + o.Containment + "; " + o.Confinement)
 	if o.NoOutboundReason != "" {
@@ -147,7 +150,7 @@ func findUsers(p paths, g *supervisor.Client) (confine.Users, error) {
 
 // clusterPorts returns the ports that servers expose to each other and to administrators. They are
 // normally the same on all servers.
-func (o *Options) clusterPorts(withCeph bool) loopback.Ports {
+func (o *Options) clusterPorts(withCeph bool, cephHosts []netip.Addr) loopback.Ports {
 	ports := loopback.Ports{
 		TCP: []uint16{
 			uint16(cmp.Or(o.APIPort, DefaultAPIPort)), uint16(cmp.Or(o.DataPort, DefaultDataPort)),
@@ -158,7 +161,7 @@ func (o *Options) clusterPorts(withCeph bool) loopback.Ports {
 		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},
 	}
 	if withCeph {
-		ports.Storage, ports.StorageGroup = cephrecord.Ports(), cephmount.ClientGroup
+		ports.Storage, ports.StorageHosts, ports.StorageGroup = cephrecord.Ports(), cephHosts, cephmount.ClientGroup
 	}
 	return ports
 }

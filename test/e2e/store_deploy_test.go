@@ -148,6 +148,9 @@ func testExternalStore(t *testing.T, owner *storeTest) {
 	c.fails(add+limited+" --pool shares-data", "cannot write")
 	c.fails(add+admin+" --fs other", "file system other does not exist")
 	c.succeeds(add+limited, "external")
+	c.Eventually("the store's daemons are known", func() bool {
+		return slices.Contains(c.store().GetStatus().GetDaemonAddresses(), owner.store().GetDeployment().GetMonitors()[0].GetAddress())
+	})
 	c.fails("store set big"+wrong, "the key is wrong")
 	c.fails("store set big --monitors 127.0.0.1:1", "unreachable")
 	c.succeeds("store set big"+admin, "external")

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -59,13 +60,15 @@ type Reconciler struct {
 	Clients     Clients
 	// Supervisor is nil if this server cannot run Ceph's daemons.
 	Supervisor Supervisor
-	// BlockPorts sets whether guests with user-mode networking are kept from Ceph's ports. It is nil if
-	// they have no outbound access at all.
-	BlockPorts func(bool) error
+	// BlockPorts sets whether guests with user-mode networking are kept from Ceph's ports: on the given hosts, or
+	// everywhere if there are none. It is nil if those guests have no outbound access at all.
+	BlockPorts func(block bool, hosts []netip.Addr) error
 	Log        *slog.Logger
 
 	// located is set once the devices have been looked up since the daemon started.
 	located bool
+	// blockedHosts is the last argument of BlockPorts.
+	blockedHosts []netip.Addr
 }
 
 // Run reconciles until ctx is done. Ceph's daemons keep running afterwards.
@@ -93,7 +96,7 @@ func (r *Reconciler) reconcile(ctx context.Context, st *catalog.State) error {
 	ctx, cancel := context.WithTimeout(ctx, passTimeout)
 	defer cancel()
 	s, server := cephrecord.DeployedStore(st), st.Servers.Get(r.ServerID)
-	if err := r.guardPorts(s != nil); err != nil || r.Supervisor == nil {
+	if err := r.guardPorts(st); err != nil || r.Supervisor == nil {
 		return err
 	}
 	if s == nil || server == nil {
@@ -124,22 +127,27 @@ func (r *Reconciler) reconcile(ctx context.Context, st *catalog.State) error {
 	return err
 }
 
-// Deployed reports whether the last Reconciler with this RunDir saw a deployed store. It lets a
-// restarted daemon keep Ceph's ports blocked before it has read the catalog.
-func Deployed(runDir string) bool {
+// PortsBlocked reports whether the last Reconciler with this RunDir has blocked Ceph's ports. It lets a
+// restarted daemon keep them blocked before it has read the catalog.
+func PortsBlocked(runDir string) bool {
 	_, err := os.Stat(runDir)
 	return err == nil
 }
 
-// guardPorts blocks Ceph's ports for guests while the cluster has a deployed store.
-func (r *Reconciler) guardPorts(deployed bool) error {
-	if r.BlockPorts == nil || deployed == Deployed(r.RunDir) {
+// guardPorts keeps guests from the daemons of all stores. Those of a deployed store can be on any server.
+func (r *Reconciler) guardPorts(st *catalog.State) error {
+	block, hosts := true, []netip.Addr(nil)
+	if cephrecord.DeployedStore(st) == nil {
+		hosts = cephrecord.ExternalAddresses(st)
+		block = len(hosts) > 0
+	}
+	if r.BlockPorts == nil || block == PortsBlocked(r.RunDir) && slices.Equal(hosts, r.blockedHosts) {
 		return nil
 	}
-	if err := r.BlockPorts(deployed); err != nil {
+	if err := r.BlockPorts(block, hosts); err != nil {
 		return fmt.Errorf("update the guests' port filter: %w", err)
 	}
-	if deployed {
+	if r.blockedHosts = hosts; block {
 		return os.MkdirAll(r.RunDir, 0o700)
 	}
 	return os.RemoveAll(r.RunDir)

@@ -216,8 +216,13 @@ func (n *Reconciler) applyChanges(st *catalog.State, c catalog.Changes) (list []
 		case catalog.KindServer:
 			rebuild = rebuild || layout.ChangedByServer(n.state.Servers.Get(r.ID), st.Servers.Get(r.ID))
 			concerned = concerned || r.ID == n.serverID // its BGP routers may have changed
-		case catalog.KindStore: // Workloads must not reach the ports of a deployed store.
-			rebuild = rebuild || n.state.Stores.Has(r.ID) != st.Stores.Has(r.ID)
+		case catalog.KindStore: // Workloads must not reach a store's daemons.
+			if rebuild {
+				continue
+			}
+			before, now := n.state.Stores.Get(r.ID), st.Stores.Get(r.ID)
+			moved := !slices.Equal(before.GetStatus().GetDaemonAddresses(), now.GetStatus().GetDaemonAddresses())
+			rebuild = rebuild || moved || (before == nil) != (now == nil)
 		case catalog.KindCluster: // Workloads must not reach the cluster ports on the console IP.
 			rebuild = rebuild || consoleip.Of(n.state.Cluster) != consoleip.Of(st.Cluster)
 		case catalog.KindFloatingIP:

@@ -5,6 +5,7 @@ package cephrecord
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -77,6 +78,20 @@ func DeployedStore(st *catalog.State) *argonv1.Store {
 		}
 	}
 	return nil
+}
+
+// ExternalAddresses returns the sorted addresses of the daemons of all external stores. A storage network usually
+// admits the servers by their addresses, so a workload must not reach these daemons through its server.
+func ExternalAddresses(st *catalog.State) (list []netip.Addr) {
+	for s := range st.Stores.Values() {
+		for _, text := range s.GetStatus().GetDaemonAddresses() {
+			if a, err := netip.ParseAddr(text); err == nil {
+				list = append(list, a)
+			}
+		}
+	}
+	slices.SortFunc(list, netip.Addr.Compare)
+	return slices.Compact(list)
 }
 
 // StoreWithKey returns the store whose CephX key is in the named secret, or nil.

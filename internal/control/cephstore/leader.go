@@ -174,8 +174,12 @@ func (m *manager) observe(ctx context.Context, c *cephcli.Client, s *argonv1.Sto
 	}
 	if unreachable == nil && m.Now().Sub(m.detailsRead) >= detailInterval {
 		m.detailsRead = m.Now()
-		if err := errors.Join(probe.Usage(bounded, c, next), probe.Scrubs(bounded, c, next)); err != nil {
-			m.Log.Warn("failed to read usage or scrub status of Ceph store", "store", s.GetMeta().GetName(), "err", err)
+		var err error
+		if s.GetDeployment() == nil {
+			err = probe.Addresses(bounded, c, next)
+		}
+		if err := errors.Join(err, probe.Usage(bounded, c, next), probe.Scrubs(bounded, c, next)); err != nil {
+			m.Log.Warn("failed to read the details of Ceph store", "store", s.GetMeta().GetName(), "err", err)
 		}
 		next.UsedBytes, next.AvailableBytes = damp(old.GetUsedBytes(), next.GetUsedBytes()), damp(old.GetAvailableBytes(), next.GetAvailableBytes())
 	}

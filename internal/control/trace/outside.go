@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/network"
@@ -83,7 +84,7 @@ func (w *walk) egress(on, to *argonv1.Server) bool {
 		if route.Device == loopback {
 			return true // the packet stays on the server
 		}
-		if !w.checkHost(p, argonv1.HostTraffic_HOST_TRAFFIC_ROUTED) {
+		if !w.avoidsStores() || !w.checkHost(p, argonv1.HostTraffic_HOST_TRAFFIC_ROUTED) {
 			return false
 		}
 		if a := w.floatingSource(p, route); a != "" {
@@ -101,7 +102,15 @@ func (w *walk) egress(on, to *argonv1.Server) bool {
 	if why := on.GetNoOutboundReason(); why != "" {
 		return w.stop("machines on this server have no outbound network access: %s", why)
 	}
-	return w.masquerade(on, w.route())
+	return w.avoidsStores() && w.masquerade(on, w.route())
+}
+
+// avoidsStores stops a packet that a server would carry to the daemons of an external store.
+func (w *walk) avoidsStores() bool {
+	if !w.UDP && slices.Contains(cephrecord.Ports(), w.Port) && slices.Contains(cephrecord.ExternalAddresses(w.st), w.To.Address) {
+		return w.stop("%s belongs to a Ceph store: only a workload in a bridged network can connect to TCP %d", w.To, w.Port)
+	}
+	return true
 }
 
 // route returns the route from the sender's server to the destination. The route to an external

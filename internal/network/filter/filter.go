@@ -63,6 +63,7 @@ func Apply(networks []layout.Network) error {
 		err := errors.Join(
 			antiSpoof(c, table[nftables.TableFamilyBridge], networks),
 			closeClusterPorts(c, table[nftables.TableFamilyBridge], networks[0].Underlay), // Underlay is the same in every network.
+			closeStoragePorts(c, table[nftables.TableFamilyINet], networks[0].Underlay),
 			restrictTunnels(c, table[nftables.TableFamilyINet], networks[0].Servers, networks[0].Underlay.Local),
 			onlyEncrypted(c, table[nftables.TableFamilyINet], networks),
 			forwardingRules(c, table[nftables.TableFamilyIPv4], networks))
@@ -265,7 +266,7 @@ func bridgedNICs(networks []layout.Network) (free, managed []nftables.SetElement
 
 // restrictTunnels accepts VXLAN packets only from the cluster's servers.
 func restrictTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, local netip.Addr) error {
-	of4, of6, err := addressSets(c, t, servers)
+	of4, of6, err := addressSets(c, t, "servers", servers)
 	if err != nil {
 		return err
 	}

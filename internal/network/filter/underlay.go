@@ -8,6 +8,7 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -19,25 +20,51 @@ const vxlans = layout.Prefix + "v"
 // both overlay and bridged networks. It also runs before NAT replaces the source address with this
 // server's address.
 func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) error {
-	ports := &nftables.Set{Table: t, Name: "cluster_ports", KeyType: nftables.TypeInetService}
+	toCluster, err := matchEndpoints(c, t, "cluster", u.Addresses, u.Ports)
+	r := bridgeChain(c, t, "cluster_ports", nftables.ChainHookPrerouting)
+	r.add(join(not(from(taps)), accept))
+	for _, match := range toCluster {
+		r.add(join(match, drop))
+	}
+	return err
+}
+
+// closeStoragePorts drops the TCP segments that this server would route from a workload to an external Ceph cluster.
+func closeStoragePorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) error {
+	if len(u.Storage) == 0 {
+		return nil
+	}
+	toStorage, err := matchEndpoints(c, t, "storage", u.Storage, cephrecord.Ports())
+	r := rules{c, t, c.AddChain(&nftables.Chain{
+		Table: t, Name: "storage_ports", Type: nftables.ChainTypeFilter,
+		Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter,
+	})}
+	for _, match := range toStorage {
+		r.add(join(from(bridges), not(to(bridges)), match, drop))
+	}
+	return err
+}
+
+// matchEndpoints returns one match for each IP version, for TCP segments to any of the ports at any of the addresses.
+// The names of the sets that it adds start with name.
+func matchEndpoints(c *nftables.Conn, t *nftables.Table, name string, addresses []netip.Addr, ports []uint16) ([]exprs, error) {
+	portSet := &nftables.Set{Table: t, Name: name + "_ports", KeyType: nftables.TypeInetService}
 	var elements []nftables.SetElement
-	for _, p := range u.Ports {
+	for _, p := range ports {
 		elements = append(elements, nftables.SetElement{Key: binary.BigEndian.AppendUint16(nil, p)})
 	}
-	servers4, servers6, err := addressSets(c, t, u.Addresses)
-	if err := errors.Join(err, addSet(c, ports, elements)); err != nil {
-		return err
+	set4, set6, err := addressSets(c, t, name, addresses)
+	if err := errors.Join(err, addSet(c, portSet, elements)); err != nil {
+		return nil, err
 	}
-	toClusterPort := join(protocol(tcp), exprs{
+	toPort := join(protocol(tcp), exprs{
 		packetField{transportHeader, 2, 2}.load(1),
-		&expr.Lookup{SourceRegister: 1, SetName: ports.Name, SetID: ports.ID},
+		&expr.Lookup{SourceRegister: 1, SetName: portSet.Name, SetID: portSet.ID},
 	})
-	bridgeChain(c, t, "cluster_ports", nftables.ChainHookPrerouting).add(
-		join(not(from(taps)), accept),
-		join(etherType(ip4), addressInSet(servers4, ipv4.destination, ipv4.size), toClusterPort, drop),
-		join(etherType(ip6), addressInSet(servers6, ipv6.destination, ipv6.size), toClusterPort, drop),
-	)
-	return nil
+	return []exprs{
+		join(etherType(ip4), addressInSet(set4, ipv4.destination, ipv4.size), toPort),
+		join(etherType(ip6), addressInSet(set6, ipv6.destination, ipv6.size), toPort),
+	}, nil
 }
 
 // dropForgedFrames adds rules that drop forged frames arriving from a VXLAN device. Servers tunnel
@@ -80,12 +107,12 @@ func bridgeChain(c *nftables.Conn, t *nftables.Table, name string, hook *nftable
 	})}
 }
 
-// addressSets adds the sets servers4 and servers6 to a table.
-func addressSets(c *nftables.Conn, t *nftables.Table, servers []netip.Addr) (of4, of6 *nftables.Set, err error) {
-	of4 = &nftables.Set{Table: t, Name: "servers4", KeyType: nftables.TypeIPAddr}
-	of6 = &nftables.Set{Table: t, Name: "servers6", KeyType: nftables.TypeIP6Addr}
+// addressSets adds the sets NAME4 and NAME6 to a table.
+func addressSets(c *nftables.Conn, t *nftables.Table, name string, addresses []netip.Addr) (of4, of6 *nftables.Set, err error) {
+	of4 = &nftables.Set{Table: t, Name: name + "4", KeyType: nftables.TypeIPAddr}
+	of6 = &nftables.Set{Table: t, Name: name + "6", KeyType: nftables.TypeIP6Addr}
 	var in4, in6 []nftables.SetElement
-	for _, a := range servers {
+	for _, a := range addresses {
 		if key := (nftables.SetElement{Key: a.AsSlice()}); a.Is4() {
 			in4 = append(in4, key)
 		} else {

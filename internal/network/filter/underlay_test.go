@@ -73,3 +73,27 @@ func TestVXLANOnlyToClusterAddress(t *testing.T) {
 		t.Error("a packet to another address of the host was accepted")
 	}
 }
+
+func TestExternalCephIsClosed(t *testing.T) {
+	w := newTestbed(t)
+	for _, ns := range []*networktest.Host{w.outside, w.db} {
+		listen(t, ns, ":80")
+		listen(t, ns, ":3300")
+	}
+	monitor := externalAddress + ":3300"
+	w.network.Underlay.Storage = []netip.Addr{netip.MustParseAddr("198.51.100.77"), netip.MustParseAddr("2001:db8::77")}
+	w.apply()
+	if !reaches(t, w.machine, "", monitor) {
+		t.Error("cannot connect to Ceph's port on another host")
+	}
+	w.network.Underlay.Storage = []netip.Addr{netip.MustParseAddr("10.7.0.3"), netip.MustParseAddr(externalAddress)}
+	w.apply()
+	for _, to := range []string{externalAddress + ":80", "10.7.0.3:3300"} {
+		if !reaches(t, w.machine, "", to) {
+			t.Errorf("cannot connect to %s", to)
+		}
+	}
+	if !blocked(t, w.machine, "", monitor) {
+		t.Error("connected to a monitor")
+	}
+}

@@ -12,7 +12,7 @@ import (
 // The default range of TCP ports that servers listen on for each other and for administrators.
 const firstClusterPort, lastClusterPort = 7440, 7446
 
-// Underlay describes the servers' own endpoints, which workloads must not connect to.
+// Underlay describes the endpoints of the servers and of their storage, which workloads must not connect to.
 type Underlay struct {
 	// Local is the address that other servers send VXLAN packets to.
 	Local netip.Addr
@@ -20,11 +20,13 @@ type Underlay struct {
 	Addresses []netip.Addr
 	// Ports are the cluster TCP ports of all servers, sorted.
 	Ports []uint16
+	// Storage holds the sorted addresses of external Ceph clusters. Only bridged networks may reach Ceph's ports there.
+	Storage []netip.Addr `json:",omitempty"`
 }
 
 // UnderlayOf returns the underlay as seen from a server. The cost is linear in the number of servers.
 func UnderlayOf(st *catalog.State, serverID string) Underlay {
-	var u Underlay
+	u := Underlay{Storage: cephrecord.ExternalAddresses(st)}
 	for port := uint16(firstClusterPort); port <= lastClusterPort; port++ {
 		u.Ports = append(u.Ports, port)
 	}
@@ -49,7 +51,8 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 	local, _ := netip.ParseAddr(st.Servers.Get(serverID).GetAddress()) // zero for a host name
 	slices.SortFunc(u.Addresses, netip.Addr.Compare)
 	slices.Sort(u.Ports)
-	return Underlay{Local: local.Unmap().WithZone(""), Addresses: slices.Compact(u.Addresses), Ports: slices.Compact(u.Ports)}
+	u.Local, u.Addresses, u.Ports = local.Unmap().WithZone(""), slices.Compact(u.Addresses), slices.Compact(u.Ports)
+	return u
 }
 
 // IsClusterPort reports whether a TCP endpoint is one on which a server listens for other servers

@@ -159,7 +159,7 @@ func (s Stores) planDeployment(ctx context.Context, st *catalog.State, store *ar
 func storeWarnings(s *argonv1.Store) []string {
 	switch d := s.GetDeployment(); {
 	case d == nil:
-		return []string{"workloads can reach an external Ceph cluster through their servers: block its addresses with a firewall rule"}
+		return []string{"from now on, only workloads in bridged networks can connect to this Ceph cluster"}
 	case d.GetReplicas() == 1:
 		return []string{"the store keeps one replica, so the failure of any disk loses data"}
 	case len(d.GetMonitors()) < 3:

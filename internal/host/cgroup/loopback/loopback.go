@@ -9,7 +9,9 @@ package loopback
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
+	"slices"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
@@ -23,11 +25,13 @@ import (
 // queries it on behalf of the guest.
 const dnsPort = 53
 
-// Ports lists the ports that guests may not reach on any address.
+// Ports lists the ports that guests may not reach, on loopback or elsewhere.
 type Ports struct {
 	TCP, UDP []uint16
-	// Storage lists more TCP ports. They stay open to threads whose real group ID is StorageGroup.
+	// Storage lists more TCP ports. They stay open to threads whose real group ID is StorageGroup. If StorageHosts
+	// is not empty, they also stay open on all other addresses.
 	Storage      []uint16
+	StorageHosts []netip.Addr
 	StorageGroup int32
 }
 
@@ -51,20 +55,35 @@ func Block(d cgroup.Dirs, ports Ports) error {
 	if err != nil {
 		return err
 	}
+	hosts, err := addressSet(ports.StorageHosts)
+	if err != nil {
+		return fmt.Errorf("create the set of storage hosts: %w", err)
+	}
+	defer hosts.Close()
+	ipv4, ipv6 := refuseIPv4(ports, hosts), refuseIPv6(ports, hosts)
 	for _, a := range []struct {
 		at   ebpf.AttachType
 		code asm.Instructions
 	}{
-		{ebpf.AttachCGroupInet4Connect, refuseIPv4(ports)},
-		{ebpf.AttachCGroupUDP4Sendmsg, refuseIPv4(ports)},
-		{ebpf.AttachCGroupInet6Connect, refuseIPv6(ports)},
-		{ebpf.AttachCGroupUDP6Sendmsg, refuseIPv6(ports)},
+		{ebpf.AttachCGroupInet4Connect, ipv4},
+		{ebpf.AttachCGroupUDP4Sendmsg, ipv4},
+		{ebpf.AttachCGroupInet6Connect, ipv6},
+		{ebpf.AttachCGroupUDP6Sendmsg, ipv6},
 	} {
 		if err := attach(group, a.at, append(onlyIn(here), a.code...)); err != nil {
 			return fmt.Errorf("attach loopback filter (%v): %w", a.at, err)
 		}
 	}
 	return nil
+}
+
+// addressSet returns an eBPF map whose keys are the addresses in their 16-byte form.
+func addressSet(addresses []netip.Addr) (*ebpf.Map, error) {
+	spec := &ebpf.MapSpec{Name: "argon_storage", Type: ebpf.Hash, KeySize: 16, ValueSize: 1, MaxEntries: uint32(1 + len(addresses))}
+	for _, a := range addresses {
+		spec.Contents = append(spec.Contents, ebpf.MapKV{Key: a.As16(), Value: uint8(1)})
+	}
+	return ebpf.NewMap(spec)
 }
 
 // netnsCookie returns the cookie of this process's network namespace, or 0 on kernels before 5.14,
@@ -123,13 +142,26 @@ const (
 const refuse, allow = 0, 1
 
 // refuseIPv4 rejects 127.0.0.0/8 except for DNS, and 0.0.0.0/8, which Linux also treats as local.
-func refuseIPv4(ports Ports) asm.Instructions {
-	return append(append(refusePorts(ports), asm.LoadMem(asm.R2, asm.R1, offsetIPv4, asm.Word).WithSymbol("address")), checkIPv4()...)
+func refuseIPv4(ports Ports, hosts *ebpf.Map) asm.Instructions {
+	storeMapped := asm.Instructions{
+		asm.Mov.Imm(asm.R2, 0),
+		asm.StoreMem(asm.RFP, keyOffset, asm.R2, asm.DWord),
+		asm.Mov.Imm(asm.R2, 0xffff),
+		asm.HostTo(asm.BE, asm.R2, asm.Word),
+		asm.StoreMem(asm.RFP, keyOffset+8, asm.R2, asm.Word),
+		asm.LoadMem(asm.R2, asm.R1, offsetIPv4, asm.Word),
+		asm.StoreMem(asm.RFP, keyOffset+12, asm.R2, asm.Word),
+	}
+	loadAddress := asm.Instructions{asm.LoadMem(asm.R2, asm.R1, offsetIPv4, asm.Word).WithSymbol("address")}
+	return slices.Concat(storeMapped, refusePorts(ports, hosts), loadAddress, checkIPv4())
 }
 
+// keyOffset is the position on the stack of the destination address, in its 16-byte form.
+const keyOffset = -16
+
 // refusePorts returns a program fragment that rejects the given ports and otherwise continues at
-// the label "address".
-func refusePorts(ports Ports) asm.Instructions {
+// the label "address". It expects the destination at keyOffset.
+func refusePorts(ports Ports, hosts *ebpf.Map) asm.Instructions {
 	code := asm.Instructions{
 		asm.Mov.Reg(asm.R6, asm.R1),
 		asm.FnGetCurrentUidGid.Call(),
@@ -144,6 +176,18 @@ func refusePorts(ports Ports) asm.Instructions {
 		code = append(code, asm.JEq.Imm(asm.R2, int32(port), "refuse"))
 	}
 	code = append(code, asm.JEq.Imm(asm.R0, ports.StorageGroup, "address"))
+	if len(ports.StorageHosts) > 0 {
+		code = append(code,
+			asm.Mov.Reg(asm.R7, asm.R2),
+			asm.LoadMapPtr(asm.R1, hosts.FD()),
+			asm.Mov.Reg(asm.R2, asm.RFP),
+			asm.Add.Imm(asm.R2, keyOffset),
+			asm.FnMapLookupElem.Call(),
+			asm.Mov.Reg(asm.R1, asm.R6),
+			asm.Mov.Reg(asm.R2, asm.R7),
+			asm.JEq.Imm(asm.R0, 0, "address"),
+		)
+	}
 	for _, port := range ports.Storage {
 		code = append(code, asm.JEq.Imm(asm.R2, int32(port), "refuse"))
 	}
@@ -167,8 +211,12 @@ func checkIPv4() asm.Instructions {
 // refuseIPv6 returns an eBPF program that rejects the addresses in ::/96, except for DNS on ::1.
 // That range includes the unspecified address (::), which Linux treats as local. For IPv4-mapped
 // addresses, the program applies the rules of refuseIPv4.
-func refuseIPv6(ports Ports) asm.Instructions {
-	code := append(refusePorts(ports),
+func refuseIPv6(ports Ports, hosts *ebpf.Map) asm.Instructions {
+	var code asm.Instructions
+	for at := int16(0); at < 16; at += 4 {
+		code = append(code, asm.LoadMem(asm.R2, asm.R1, offsetIPv6+at, asm.Word), asm.StoreMem(asm.RFP, keyOffset+at, asm.R2, asm.Word))
+	}
+	code = append(append(code, refusePorts(ports, hosts)...),
 		asm.LoadMem(asm.R2, asm.R1, offsetIPv6, asm.Word).WithSymbol("address"),
 		asm.JNE.Imm(asm.R2, 0, "allow"),
 		asm.LoadMem(asm.R2, asm.R1, offsetIPv6+4, asm.Word),

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"runtime"
@@ -89,6 +90,23 @@ func TestBlock(t *testing.T) {
 			t.Errorf("refused: %q\nwant: %q", got, open)
 		}
 	}
+	onHosts := []string{"tcp 192.0.2.1:3300", "tcp [::ffff:192.0.2.1]:3300", "tcp [2001:db8::1]:3300"}
+	elsewhere := []string{"tcp 192.0.2.2:3300", "tcp [::ffff:192.0.2.2]:3300", "tcp [2001:db8::2]:3300"}
+	dials := slices.Concat(onHosts, elsewhere, []string{"tcp 192.0.2.1:8000"})
+	for _, tc := range []struct {
+		hosts []netip.Addr
+		want  []string
+	}{
+		{nil, slices.Concat(onHosts, elsewhere)},
+		{[]netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}, onHosts},
+	} {
+		if err := Block(tree.Dirs(), Ports{Storage: []uint16{3300}, StorageHosts: tc.hosts, StorageGroup: 1}); err != nil {
+			t.Fatal(err)
+		}
+		if got := refused(t, g, 0, dials); !slices.Equal(got, tc.want) {
+			t.Errorf("with the storage hosts %v, refused: %q\nwant: %q", tc.hosts, got, tc.want)
+		}
+	}
 	if got := refused(t, nil, 0, all); len(got) > 0 {
 		t.Errorf("refused outside the cgroup: %q", got)
 	}
@@ -143,7 +161,10 @@ func TestDials(t *testing.T) {
 	if dials == "" {
 		t.Skip("helper process for TestBlock")
 	}
-	for _, args := range []string{"link set lo up", "addr replace 192.0.2.1/32 dev lo", "addr replace 2001:db8::1/128 dev lo nodad"} {
+	for _, args := range []string{
+		"link set lo up", "addr replace 192.0.2.1/24 dev lo",
+		"addr replace 2001:db8::2/128 dev lo nodad", "addr replace 2001:db8::1/128 dev lo nodad",
+	} {
 		if out, err := exec.Command("ip", strings.Fields(args)...).CombinedOutput(); err != nil {
 			t.Fatalf("ip %s: %v: %s", args, err, out)
 		}
@@ -154,7 +175,7 @@ func TestDials(t *testing.T) {
 			t.Fatal("timed out waiting for the IPv6 address")
 		}
 	}
-	for _, port := range []int{8000, 7440, 7441, 7444, 53} {
+	for _, port := range []int{8000, 3300, 7440, 7441, 7444, 53} {
 		ln, err := net.Listen("tcp", fmt.Sprintf(":%d", port))
 		if err != nil {
 			t.Fatal(err)
