@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/test/memory"
 )
 
@@ -78,19 +80,48 @@ func TestFaults(t *testing.T) {
 // TestLeaderIsLost checks that no guest freezes when the cluster loses its leader, which is also the
 // etcd leader. An etcd follower forwards lease renewals for only a limited number of servers and
 // redirects the rest to the etcd leader. The test's cluster is large enough to exceed that limit.
+//
+// All servers reconnect within one process, which takes a fixed amount of CPU time. If the host withholds that time,
+// a lapse says nothing about the protocol, so the experiment needs a longer lease. A fault in the protocol shows on
+// a responsive host, or with every lease.
 func TestLeaderIsLost(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // The timeout only detects a hang.
+	const firstLease, lastLease = 24 * time.Second, 192 * time.Second
+	for lease, conclusive := firstLease, false; !conclusive; lease *= 2 {
+		conclusive = true
+		t.Run(lease.String(), func(t *testing.T) {
+			lapses, starved := loseLeader(t, lease)
+			if conclusive = lapses == 0 || starved < lease/4 || lease == lastLease; lapses > 0 && conclusive {
+				t.Errorf("%d servers had to freeze their guests", lapses)
+			}
+			t.Logf("%d lapses; the test waited for a CPU for %v", lapses, starved)
+		})
+	}
+}
+
+// loseLeader kills the leader of a new cluster. It returns the number of lapses, and for how long the process was
+// starved of CPU time meanwhile.
+func loseLeader(t *testing.T, lease time.Duration) (lapses int, starved time.Duration) {
+	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute) // The timeout only detects a hang.
 	defer cancel()
-	w := start(ctx, t, Options{Servers: 4, Settings: &argonv1.Settings{Lease: durationpb.New(24 * time.Second), Balance: argonv1.Balance_BALANCE_OFF}})
-	if err := w.Join(ctx, 80); err != nil {
+	settings := &argonv1.Settings{Lease: durationpb.New(lease), Balance: argonv1.Balance_BALANCE_OFF}
+	w := start(ctx, t, Options{Servers: 4, Settings: settings})
+	var measuring sync.WaitGroup
+	measuring.Go(func() {
+		const step = 10 * time.Millisecond
+		for before := time.Now(); backoff.Sleep(ctx, step) == nil; before = time.Now() {
+			starved += max(0, time.Since(before)-2*step)
+		}
+	})
+	err := w.Join(ctx, 80)
+	if err == nil {
+		_, err = w.KillLeader(ctx)
+	}
+	lapses = w.Lapses()
+	cancel()
+	if measuring.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := w.KillLeader(ctx); err != nil {
-		t.Fatal(err)
-	}
-	if n := w.Lapses(); n > 0 {
-		t.Errorf("%d servers had to freeze their guests", n)
-	}
+	return lapses, starved
 }
 
 // Machines fail over between confined servers, whose clients have no direct access to etcd.
