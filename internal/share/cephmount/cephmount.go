@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"time"
@@ -113,6 +114,27 @@ client_permissions = false
 client_die_on_failed_dentry_invalidate = false
 `
 
+// mountWrapper runs the next mount command in PATH with only the standard descriptors. ceph-fuse runs
+// `mount -o remount` to shrink the kernel's caches, and libfuse 2 lets that child inherit /dev/fuse.
+// If ceph-fuse then exits, the child keeps the connection open, and waits forever for its own request.
+// No signal ends that wait, so the container would never stop.
+const mountWrapper = `#!/bin/bash
+for fd in /proc/self/fd/*; do
+	fd=${fd##*/}
+	((fd > 2)) && exec {fd}>&-
+done
+PATH=${PATH#*:} exec mount "$@"
+`
+
+// wrapMount writes mountWrapper to dir, and returns an environment in which it is the mount command.
+func wrapMount(dir string) ([]string, error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	err := os.WriteFile(filepath.Join(dir, "mount"), []byte(mountWrapper), 0o700)
+	return append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH")), err
+}
+
 // startFUSE starts ceph-fuse, and waits until it has mounted the subvolume.
 func (m *Mount) startFUSE(ctx context.Context, want share.Mount, log io.Writer) error {
 	conf, options := m.dir+".conf", "nosuid,nodev"
@@ -122,8 +144,12 @@ func (m *Mount) startFUSE(ctx context.Context, want share.Mount, log io.Writer) 
 	if err := os.WriteFile(conf, append(want.Ceph.ClientConf(), fuseConf...), 0o600); err != nil {
 		return err
 	}
+	env, err := wrapMount(m.dir + ".bin")
+	if err != nil {
+		return err
+	}
 	m.fuse = exec.Command(fuseProgram, "-f", "--conf", conf, "--id", want.Ceph.User, "-r", want.Ceph.Path, "-o", options, m.dir)
-	m.fuse.Stderr, m.exited = log, make(chan struct{})
+	m.fuse.Env, m.fuse.Stderr, m.exited = env, log, make(chan struct{})
 	if err := m.fuse.Start(); err != nil {
 		return err
 	}
