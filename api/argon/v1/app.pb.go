@@ -9,14 +9,13 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -1457,34 +1456,31 @@ func file_argon_v1_app_proto_rawDescGZIP() []byte {
 	return file_argon_v1_app_proto_rawDescData
 }
 
-var (
-	file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-	file_argon_v1_app_proto_msgTypes  = make([]protoimpl.MessageInfo, 11)
-	file_argon_v1_app_proto_goTypes   = []any{
-		UpdateOrder(0),                // 0: argon.v1.UpdateOrder
-		DependencyCondition(0),        // 1: argon.v1.DependencyCondition
-		OnUpdateFailure(0),            // 2: argon.v1.OnUpdateFailure
-		(*App)(nil),                   // 3: argon.v1.App
-		(*FailedUpdate)(nil),          // 4: argon.v1.FailedUpdate
-		(*Subvolume)(nil),             // 5: argon.v1.Subvolume
-		(*SubvolumeSnapshot)(nil),     // 6: argon.v1.SubvolumeSnapshot
-		(*AppSpec)(nil),               // 7: argon.v1.AppSpec
-		(*BackupHooks)(nil),           // 8: argon.v1.BackupHooks
-		(*AppDependency)(nil),         // 9: argon.v1.AppDependency
-		(*Job)(nil),                   // 10: argon.v1.Job
-		(*AppVolume)(nil),             // 11: argon.v1.AppVolume
-		(*AppRevision)(nil),           // 12: argon.v1.AppRevision
-		nil,                           // 13: argon.v1.AppSpec.ServerLabelsEntry
-		(*Meta)(nil),                  // 14: argon.v1.Meta
-		DesiredState(0),               // 15: argon.v1.DesiredState
-		(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
-		HostAccess(0),                 // 17: argon.v1.HostAccess
-		(*MachineSpec)(nil),           // 18: argon.v1.MachineSpec
-		(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
-		(*Storage)(nil),               // 20: argon.v1.Storage
-	}
-)
-
+var file_argon_v1_app_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_argon_v1_app_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_argon_v1_app_proto_goTypes = []any{
+	(UpdateOrder)(0),              // 0: argon.v1.UpdateOrder
+	(DependencyCondition)(0),      // 1: argon.v1.DependencyCondition
+	(OnUpdateFailure)(0),          // 2: argon.v1.OnUpdateFailure
+	(*App)(nil),                   // 3: argon.v1.App
+	(*FailedUpdate)(nil),          // 4: argon.v1.FailedUpdate
+	(*Subvolume)(nil),             // 5: argon.v1.Subvolume
+	(*SubvolumeSnapshot)(nil),     // 6: argon.v1.SubvolumeSnapshot
+	(*AppSpec)(nil),               // 7: argon.v1.AppSpec
+	(*BackupHooks)(nil),           // 8: argon.v1.BackupHooks
+	(*AppDependency)(nil),         // 9: argon.v1.AppDependency
+	(*Job)(nil),                   // 10: argon.v1.Job
+	(*AppVolume)(nil),             // 11: argon.v1.AppVolume
+	(*AppRevision)(nil),           // 12: argon.v1.AppRevision
+	nil,                           // 13: argon.v1.AppSpec.ServerLabelsEntry
+	(*Meta)(nil),                  // 14: argon.v1.Meta
+	(DesiredState)(0),             // 15: argon.v1.DesiredState
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(HostAccess)(0),               // 17: argon.v1.HostAccess
+	(*MachineSpec)(nil),           // 18: argon.v1.MachineSpec
+	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
+	(*Storage)(nil),               // 20: argon.v1.Storage
+}
 var file_argon_v1_app_proto_depIdxs = []int32{
 	14, // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
 	7,  // 1: argon.v1.App.spec:type_name -> argon.v1.AppSpec

@@ -9,12 +9,11 @@
 package argonv1
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -366,36 +365,33 @@ func file_argon_v1_backup_definition_proto_rawDescGZIP() []byte {
 	return file_argon_v1_backup_definition_proto_rawDescData
 }
 
-var (
-	file_argon_v1_backup_definition_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
-	file_argon_v1_backup_definition_proto_goTypes  = []any{
-		(*BackupDefinition)(nil), // 0: argon.v1.BackupDefinition
-		(*BackupSecret)(nil),     // 1: argon.v1.BackupSecret
-		nil,                      // 2: argon.v1.BackupDefinition.InstanceAddressesEntry
-		nil,                      // 3: argon.v1.BackupDefinition.ShareIdsEntry
-		nil,                      // 4: argon.v1.BackupDefinition.CoveredIdsEntry
-		(*Machine)(nil),          // 5: argon.v1.Machine
-		(*Checkpoint)(nil),       // 6: argon.v1.Checkpoint
-		(*App)(nil),              // 7: argon.v1.App
-		(*ShareSpec)(nil),        // 8: argon.v1.ShareSpec
-		(*Volume)(nil),           // 9: argon.v1.Volume
-		(*Image)(nil),            // 10: argon.v1.Image
-		(*Network)(nil),          // 11: argon.v1.Network
-		(*Settings)(nil),         // 12: argon.v1.Settings
-		(*Project)(nil),          // 13: argon.v1.Project
-		(*User)(nil),             // 14: argon.v1.User
-		(*Group)(nil),            // 15: argon.v1.Group
-		(*Notifier)(nil),         // 16: argon.v1.Notifier
-		(*DevicePool)(nil),       // 17: argon.v1.DevicePool
-		(*FirewallRule)(nil),     // 18: argon.v1.FirewallRule
-		(*FloatingIP)(nil),       // 19: argon.v1.FloatingIP
-		(*BackupPolicy)(nil),     // 20: argon.v1.BackupPolicy
-		(*Meta)(nil),             // 21: argon.v1.Meta
-		(*BackupSubject)(nil),    // 22: argon.v1.BackupSubject
-		(*Registry)(nil),         // 23: argon.v1.Registry
-	}
-)
-
+var file_argon_v1_backup_definition_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_argon_v1_backup_definition_proto_goTypes = []any{
+	(*BackupDefinition)(nil), // 0: argon.v1.BackupDefinition
+	(*BackupSecret)(nil),     // 1: argon.v1.BackupSecret
+	nil,                      // 2: argon.v1.BackupDefinition.InstanceAddressesEntry
+	nil,                      // 3: argon.v1.BackupDefinition.ShareIdsEntry
+	nil,                      // 4: argon.v1.BackupDefinition.CoveredIdsEntry
+	(*Machine)(nil),          // 5: argon.v1.Machine
+	(*Checkpoint)(nil),       // 6: argon.v1.Checkpoint
+	(*App)(nil),              // 7: argon.v1.App
+	(*ShareSpec)(nil),        // 8: argon.v1.ShareSpec
+	(*Volume)(nil),           // 9: argon.v1.Volume
+	(*Image)(nil),            // 10: argon.v1.Image
+	(*Network)(nil),          // 11: argon.v1.Network
+	(*Settings)(nil),         // 12: argon.v1.Settings
+	(*Project)(nil),          // 13: argon.v1.Project
+	(*User)(nil),             // 14: argon.v1.User
+	(*Group)(nil),            // 15: argon.v1.Group
+	(*Notifier)(nil),         // 16: argon.v1.Notifier
+	(*DevicePool)(nil),       // 17: argon.v1.DevicePool
+	(*FirewallRule)(nil),     // 18: argon.v1.FirewallRule
+	(*FloatingIP)(nil),       // 19: argon.v1.FloatingIP
+	(*BackupPolicy)(nil),     // 20: argon.v1.BackupPolicy
+	(*Meta)(nil),             // 21: argon.v1.Meta
+	(*BackupSubject)(nil),    // 22: argon.v1.BackupSubject
+	(*Registry)(nil),         // 23: argon.v1.Registry
+}
 var file_argon_v1_backup_definition_proto_depIdxs = []int32{
 	5,  // 0: argon.v1.BackupDefinition.machine:type_name -> argon.v1.Machine
 	6,  // 1: argon.v1.BackupDefinition.checkpoint:type_name -> argon.v1.Checkpoint

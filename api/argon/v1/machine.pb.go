@@ -9,14 +9,13 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -5816,81 +5815,78 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 	return file_argon_v1_machine_proto_rawDescData
 }
 
-var (
-	file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 23)
-	file_argon_v1_machine_proto_msgTypes  = make([]protoimpl.MessageInfo, 38)
-	file_argon_v1_machine_proto_goTypes   = []any{
-		WorkloadKind(0),               // 0: argon.v1.WorkloadKind
-		Watchdog(0),                   // 1: argon.v1.Watchdog
-		HyperV(0),                     // 2: argon.v1.HyperV
-		Hypervisor(0),                 // 3: argon.v1.Hypervisor
-		XenMode(0),                    // 4: argon.v1.XenMode
-		VideoModel(0),                 // 5: argon.v1.VideoModel
-		Keyboard(0),                   // 6: argon.v1.Keyboard
-		Tpm(0),                        // 7: argon.v1.Tpm
-		SecureBoot(0),                 // 8: argon.v1.SecureBoot
-		Iothreads(0),                  // 9: argon.v1.Iothreads
-		Chipset(0),                    // 10: argon.v1.Chipset
-		DiskBus(0),                    // 11: argon.v1.DiskBus
-		NicModel(0),                   // 12: argon.v1.NicModel
-		Pointer(0),                    // 13: argon.v1.Pointer
-		Clock(0),                      // 14: argon.v1.Clock
-		BootFrom(0),                   // 15: argon.v1.BootFrom
-		Priority(0),                   // 16: argon.v1.Priority
-		RebalancePolicy(0),            // 17: argon.v1.RebalancePolicy
-		Firmware(0),                   // 18: argon.v1.Firmware
-		FailoverPolicy(0),             // 19: argon.v1.FailoverPolicy
-		DesiredState(0),               // 20: argon.v1.DesiredState
-		MigrationPhase(0),             // 21: argon.v1.MigrationPhase
-		MachineState(0),               // 22: argon.v1.MachineState
-		(*Machine)(nil),               // 23: argon.v1.Machine
-		(*InstanceOf)(nil),            // 24: argon.v1.InstanceOf
-		(*TaskResult)(nil),            // 25: argon.v1.TaskResult
-		(*MachineSpec)(nil),           // 26: argon.v1.MachineSpec
-		(*DirectBoot)(nil),            // 27: argon.v1.DirectBoot
-		(*ShareMount)(nil),            // 28: argon.v1.ShareMount
-		(*ServerMount)(nil),           // 29: argon.v1.ServerMount
-		(*ShareExport)(nil),           // 30: argon.v1.ShareExport
-		(*ShareGrant)(nil),            // 31: argon.v1.ShareGrant
-		(*Model)(nil),                 // 32: argon.v1.Model
-		(*Container)(nil),             // 33: argon.v1.Container
-		(*TmpfsMount)(nil),            // 34: argon.v1.TmpfsMount
-		(*Ulimit)(nil),                // 35: argon.v1.Ulimit
-		(*ContainerDevice)(nil),       // 36: argon.v1.ContainerDevice
-		(*HostEntry)(nil),             // 37: argon.v1.HostEntry
-		(*SecretRef)(nil),             // 38: argon.v1.SecretRef
-		(*Mount)(nil),                 // 39: argon.v1.Mount
-		(*HealthCheck)(nil),           // 40: argon.v1.HealthCheck
-		(*Limits)(nil),                // 41: argon.v1.Limits
-		(*PublishedPort)(nil),         // 42: argon.v1.PublishedPort
-		(*NetworkInterface)(nil),      // 43: argon.v1.NetworkInterface
-		(*CloudInit)(nil),             // 44: argon.v1.CloudInit
-		(*MachineRun)(nil),            // 45: argon.v1.MachineRun
-		(*Resume)(nil),                // 46: argon.v1.Resume
-		(*Assignment)(nil),            // 47: argon.v1.Assignment
-		(*Hardware)(nil),              // 48: argon.v1.Hardware
-		(*Device)(nil),                // 49: argon.v1.Device
-		(*Move)(nil),                  // 50: argon.v1.Move
-		(*Migration)(nil),             // 51: argon.v1.Migration
-		(*MigrationProgress)(nil),     // 52: argon.v1.MigrationProgress
-		(*MigrationReport)(nil),       // 53: argon.v1.MigrationReport
-		(*MachineStatus)(nil),         // 54: argon.v1.MachineStatus
-		(*PreparedImage)(nil),         // 55: argon.v1.PreparedImage
-		(*ReportedState)(nil),         // 56: argon.v1.ReportedState
-		(*DiskSize)(nil),              // 57: argon.v1.DiskSize
-		(*GuestInfo)(nil),             // 58: argon.v1.GuestInfo
-		nil,                           // 59: argon.v1.MachineSpec.ServerLabelsEntry
-		nil,                           // 60: argon.v1.Container.SysctlsEntry
-		(*Meta)(nil),                  // 61: argon.v1.Meta
-		(*timestamppb.Timestamp)(nil), // 62: google.protobuf.Timestamp
-		Acceleration(0),               // 63: argon.v1.Acceleration
-		(*durationpb.Duration)(nil),   // 64: google.protobuf.Duration
-		Architecture(0),               // 65: argon.v1.Architecture
-		(*HostDevice)(nil),            // 66: argon.v1.HostDevice
-		CpuLevel(0),                   // 67: argon.v1.CpuLevel
-	}
-)
-
+var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 23)
+var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_argon_v1_machine_proto_goTypes = []any{
+	(WorkloadKind)(0),             // 0: argon.v1.WorkloadKind
+	(Watchdog)(0),                 // 1: argon.v1.Watchdog
+	(HyperV)(0),                   // 2: argon.v1.HyperV
+	(Hypervisor)(0),               // 3: argon.v1.Hypervisor
+	(XenMode)(0),                  // 4: argon.v1.XenMode
+	(VideoModel)(0),               // 5: argon.v1.VideoModel
+	(Keyboard)(0),                 // 6: argon.v1.Keyboard
+	(Tpm)(0),                      // 7: argon.v1.Tpm
+	(SecureBoot)(0),               // 8: argon.v1.SecureBoot
+	(Iothreads)(0),                // 9: argon.v1.Iothreads
+	(Chipset)(0),                  // 10: argon.v1.Chipset
+	(DiskBus)(0),                  // 11: argon.v1.DiskBus
+	(NicModel)(0),                 // 12: argon.v1.NicModel
+	(Pointer)(0),                  // 13: argon.v1.Pointer
+	(Clock)(0),                    // 14: argon.v1.Clock
+	(BootFrom)(0),                 // 15: argon.v1.BootFrom
+	(Priority)(0),                 // 16: argon.v1.Priority
+	(RebalancePolicy)(0),          // 17: argon.v1.RebalancePolicy
+	(Firmware)(0),                 // 18: argon.v1.Firmware
+	(FailoverPolicy)(0),           // 19: argon.v1.FailoverPolicy
+	(DesiredState)(0),             // 20: argon.v1.DesiredState
+	(MigrationPhase)(0),           // 21: argon.v1.MigrationPhase
+	(MachineState)(0),             // 22: argon.v1.MachineState
+	(*Machine)(nil),               // 23: argon.v1.Machine
+	(*InstanceOf)(nil),            // 24: argon.v1.InstanceOf
+	(*TaskResult)(nil),            // 25: argon.v1.TaskResult
+	(*MachineSpec)(nil),           // 26: argon.v1.MachineSpec
+	(*DirectBoot)(nil),            // 27: argon.v1.DirectBoot
+	(*ShareMount)(nil),            // 28: argon.v1.ShareMount
+	(*ServerMount)(nil),           // 29: argon.v1.ServerMount
+	(*ShareExport)(nil),           // 30: argon.v1.ShareExport
+	(*ShareGrant)(nil),            // 31: argon.v1.ShareGrant
+	(*Model)(nil),                 // 32: argon.v1.Model
+	(*Container)(nil),             // 33: argon.v1.Container
+	(*TmpfsMount)(nil),            // 34: argon.v1.TmpfsMount
+	(*Ulimit)(nil),                // 35: argon.v1.Ulimit
+	(*ContainerDevice)(nil),       // 36: argon.v1.ContainerDevice
+	(*HostEntry)(nil),             // 37: argon.v1.HostEntry
+	(*SecretRef)(nil),             // 38: argon.v1.SecretRef
+	(*Mount)(nil),                 // 39: argon.v1.Mount
+	(*HealthCheck)(nil),           // 40: argon.v1.HealthCheck
+	(*Limits)(nil),                // 41: argon.v1.Limits
+	(*PublishedPort)(nil),         // 42: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),      // 43: argon.v1.NetworkInterface
+	(*CloudInit)(nil),             // 44: argon.v1.CloudInit
+	(*MachineRun)(nil),            // 45: argon.v1.MachineRun
+	(*Resume)(nil),                // 46: argon.v1.Resume
+	(*Assignment)(nil),            // 47: argon.v1.Assignment
+	(*Hardware)(nil),              // 48: argon.v1.Hardware
+	(*Device)(nil),                // 49: argon.v1.Device
+	(*Move)(nil),                  // 50: argon.v1.Move
+	(*Migration)(nil),             // 51: argon.v1.Migration
+	(*MigrationProgress)(nil),     // 52: argon.v1.MigrationProgress
+	(*MigrationReport)(nil),       // 53: argon.v1.MigrationReport
+	(*MachineStatus)(nil),         // 54: argon.v1.MachineStatus
+	(*PreparedImage)(nil),         // 55: argon.v1.PreparedImage
+	(*ReportedState)(nil),         // 56: argon.v1.ReportedState
+	(*DiskSize)(nil),              // 57: argon.v1.DiskSize
+	(*GuestInfo)(nil),             // 58: argon.v1.GuestInfo
+	nil,                           // 59: argon.v1.MachineSpec.ServerLabelsEntry
+	nil,                           // 60: argon.v1.Container.SysctlsEntry
+	(*Meta)(nil),                  // 61: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 62: google.protobuf.Timestamp
+	(Acceleration)(0),             // 63: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 64: google.protobuf.Duration
+	(Architecture)(0),             // 65: argon.v1.Architecture
+	(*HostDevice)(nil),            // 66: argon.v1.HostDevice
+	(CpuLevel)(0),                 // 67: argon.v1.CpuLevel
+}
 var file_argon_v1_machine_proto_depIdxs = []int32{
 	61, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
 	26, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec

@@ -9,13 +9,12 @@
 package argonv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -844,24 +843,21 @@ func file_argon_v1_store_proto_rawDescGZIP() []byte {
 	return file_argon_v1_store_proto_rawDescData
 }
 
-var (
-	file_argon_v1_store_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-	file_argon_v1_store_proto_msgTypes  = make([]protoimpl.MessageInfo, 6)
-	file_argon_v1_store_proto_goTypes   = []any{
-		StoreHealth(0),                // 0: argon.v1.StoreHealth
-		CephDiskPhase(0),              // 1: argon.v1.CephDiskPhase
-		(*Store)(nil),                 // 2: argon.v1.Store
-		(*CephConnection)(nil),        // 3: argon.v1.CephConnection
-		(*StoreStatus)(nil),           // 4: argon.v1.StoreStatus
-		(*CephDeployment)(nil),        // 5: argon.v1.CephDeployment
-		(*CephMonitor)(nil),           // 6: argon.v1.CephMonitor
-		(*CephDisk)(nil),              // 7: argon.v1.CephDisk
-		(*Meta)(nil),                  // 8: argon.v1.Meta
-		VolumeStore(0),                // 9: argon.v1.VolumeStore
-		(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
-	}
-)
-
+var file_argon_v1_store_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_argon_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_argon_v1_store_proto_goTypes = []any{
+	(StoreHealth)(0),              // 0: argon.v1.StoreHealth
+	(CephDiskPhase)(0),            // 1: argon.v1.CephDiskPhase
+	(*Store)(nil),                 // 2: argon.v1.Store
+	(*CephConnection)(nil),        // 3: argon.v1.CephConnection
+	(*StoreStatus)(nil),           // 4: argon.v1.StoreStatus
+	(*CephDeployment)(nil),        // 5: argon.v1.CephDeployment
+	(*CephMonitor)(nil),           // 6: argon.v1.CephMonitor
+	(*CephDisk)(nil),              // 7: argon.v1.CephDisk
+	(*Meta)(nil),                  // 8: argon.v1.Meta
+	(VolumeStore)(0),              // 9: argon.v1.VolumeStore
+	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
+}
 var file_argon_v1_store_proto_depIdxs = []int32{
 	8,  // 0: argon.v1.Store.meta:type_name -> argon.v1.Meta
 	9,  // 1: argon.v1.Store.type:type_name -> argon.v1.VolumeStore
