@@ -350,12 +350,15 @@ type Hypervisor interface {
 	List(ctx context.Context) ([]string, error)
 }
 
+// StatusTimeout bounds Guest.Status. A hypervisor on a busy server can need several seconds.
+const StatusTimeout = 10 * time.Second
+
 // Guest is a running guest. Use As to access its optional capabilities. It is safe for concurrent
 // use.
 type Guest interface {
 	ID() string
 	PID() int
-	// Status returns the guest's status. It takes at most one second.
+	// Status returns the guest's status. It takes at most StatusTimeout.
 	Status(ctx context.Context) (Status, error)
 	// Platform returns the guest's machine type and hypervisor version, which determine where its
 	// saved memory can be restored.

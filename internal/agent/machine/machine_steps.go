@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
@@ -283,11 +284,24 @@ func (rc *Reconciler) report(ctx context.Context, seen *argonv1.Machine, serverN
 	return nil
 }
 
+// connect returns a handle for a guest that was found running. It reuses the handle of an earlier attempt to adopt
+// the guest, because QEMU's monitor serves one connection, and would never answer a second.
+func (g *guest) connect(ctx context.Context) (hypervisor.Guest, error) {
+	if g.connection == nil || chans.IsClosed(g.connection.Done()) {
+		handle, err := g.driver.Adopt(ctx, g.id)
+		if err != nil {
+			return nil, err
+		}
+		g.connection = handle
+	}
+	return g.connection, nil
+}
+
 // adopt connects to a guest that was found running.
 func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, g *guest) error {
 	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 	defer cancel()
-	handle, err := g.driver.Adopt(ctx, g.id)
+	handle, err := g.connect(ctx)
 	if errors.Is(err, os.ErrNotExist) {
 		rc.launcher.releaseDevices(g.id)
 		rc.table.mu.Lock()

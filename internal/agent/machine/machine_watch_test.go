@@ -8,6 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
 
 // slowGuest reports that it is paused, but calls a hook before it answers.
@@ -52,5 +53,48 @@ func TestResumeClearsHalt(t *testing.T) {
 	}
 	if g.isHalted(noon.Add(time.Hour)) || g.status.State != hypervisor.Running {
 		t.Errorf("after resume: status %v", g.status)
+	}
+}
+
+// busyQEMU is a driver with one guest, whose first status query fails. Like QEMU's monitor, it serves one connection.
+type busyQEMU struct {
+	hypervisor.Hypervisor
+	connected bool
+}
+
+func (d *busyQEMU) Adopt(ctx context.Context, id string) (hypervisor.Guest, error) {
+	if d.connected {
+		return nil, context.DeadlineExceeded
+	}
+	d.connected = true
+	g, err := d.Hypervisor.Adopt(ctx, id)
+	return &busyGuest{Guest: g}, err
+}
+
+type busyGuest struct {
+	hypervisor.Guest
+	asked bool
+}
+
+func (g *busyGuest) Status(ctx context.Context) (hypervisor.Status, error) {
+	if !g.asked {
+		g.asked = true
+		return hypervisor.Status{}, context.DeadlineExceeded
+	}
+	return g.Guest.Status(ctx)
+}
+
+func TestAdoptionIsRetried(t *testing.T) {
+	driver := &busyQEMU{Hypervisor: &fake.Hypervisor{}}
+	if _, err := driver.Start(t.Context(), hypervisor.Spec{ID: "m-1"}); err != nil {
+		t.Fatal(err)
+	}
+	a := newReconciler(reconcile.Env{Log: agenttest.Logger(), Now: time.Now, Tick: time.Second}, Options{})
+	g := newGuest("m-1", driver, guestSeen{})
+	if err := a.adopt(t.Context(), "m", nil, g); err == nil || g.adopted {
+		t.Fatal("the guest was adopted without its status")
+	}
+	if err := a.adopt(t.Context(), "m", nil, g); err != nil || !g.adopted {
+		t.Errorf("the second attempt failed: %v", err)
 	}
 }

@@ -72,6 +72,8 @@ type guest struct {
 	// driver is the hypervisor that runs the guest.
 	driver hypervisor.Hypervisor
 	handle hypervisor.Guest // nil until adopted
+	// connection is the handle that connect has obtained. Only the machine's job uses it.
+	connection hypervisor.Guest
 	// plugger is the guest's hypervisor handle converted to a hypervisor.Plugger. It is nil if the
 	// guest does not support hotplug.
 	plugger hypervisor.Plugger

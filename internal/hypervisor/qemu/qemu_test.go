@@ -539,6 +539,18 @@ func TestHalted(t *testing.T) {
 	}
 }
 
+// A QEMU that is slow to respond is not halted, and its status is not lost.
+func TestSlowStatus(t *testing.T) {
+	g := newFixture(t).start()
+	if err := g.run.runState.Acquire(t.Context(), exclusiveWeight); err != nil {
+		t.Fatal(err)
+	}
+	time.AfterFunc(2*haltCheckDelay, func() { g.run.runState.Release(exclusiveWeight) })
+	if got, err := g.Status(t.Context()); err != nil || got.State != hypervisor.Running {
+		t.Errorf("got status %v and error %v", got, err)
+	}
+}
+
 // A guest that has powered off reports ShutDown, even to a daemon that started later.
 func TestPowerOff(t *testing.T) {
 	w := newFixture(t)

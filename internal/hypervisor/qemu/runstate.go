@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -27,21 +28,25 @@ func newRunControl(mon *monitor) *runControl {
 	return &runControl{monitor: mon, runState: semaphore.NewWeighted(exclusiveWeight)}
 }
 
-// statusTimeout bounds a status query.
-const statusTimeout = time.Second
+// haltCheckDelay is how long Status waits for QEMU before it checks whether a signal has stopped the process.
+const haltCheckDelay = time.Second
 
-// Status returns the guest's run state. If QEMU does not respond in time, Status checks whether a
-// signal has stopped the QEMU process. It reports Halted in that case, and otherwise returns the
-// error.
-func (r *runControl) Status(ctx context.Context) (hypervisor.Status, error) {
-	bounded, cancel := context.WithTimeout(ctx, statusTimeout)
+// Status returns the guest's run state, which is Halted if a signal has stopped QEMU.
+func (r *runControl) Status(ctx context.Context) (s hypervisor.Status, err error) {
+	ctx, cancel := context.WithTimeout(ctx, hypervisor.StatusTimeout)
 	defer cancel()
-	var s hypervisor.Status
-	err := r.withRunState(bounded, 1, func() (err error) {
-		s, err = r.status(bounded)
+	var halted atomic.Bool
+	defer time.AfterFunc(haltCheckDelay, func() {
+		if isStopped(r.monitor.pid) {
+			halted.Store(true)
+			cancel()
+		}
+	}).Stop()
+	err = r.withRunState(ctx, 1, func() (err error) {
+		s, err = r.status(ctx)
 		return err
 	})
-	if err != nil && bounded.Err() != nil && ctx.Err() == nil && isStopped(r.monitor.pid) {
+	if err != nil && halted.Load() {
 		return hypervisor.Status{State: hypervisor.Halted}, nil
 	}
 	return s, err

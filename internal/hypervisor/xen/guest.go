@@ -17,9 +17,6 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/xen/shim"
 )
 
-// statusTimeout bounds a status query.
-const statusTimeout = time.Second
-
 // guest implements hypervisor.Guest. The domain's state is in the shim, so it survives the daemon.
 type guest struct {
 	driver  *Hypervisor
@@ -69,7 +66,7 @@ func (g *guest) ExitReason() string {
 
 // Status implements hypervisor.Guest.
 func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, hypervisor.StatusTimeout)
 	defer cancel()
 	reply, err := g.call(ctx, shim.Request{Op: shim.Describe})
 	return reply.Status, err
