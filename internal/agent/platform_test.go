@@ -8,6 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -22,7 +23,7 @@ func (w *testCluster) setKVM(name string, versions ...string) {
 	w.t.Helper()
 	h := w.hosts[name]
 	h.hypervisor.KVM.Store(len(versions) > 0)
-	h.hypervisor.QEMU.Store(&argonv1.QemuSupport{MachineVersions: versions})
+	h.hypervisor.QEMU.Store(&argonv1.QemuSupport{MachineVersions: versions, HardwareRevision: record.HardwareRevision})
 	h.restartDaemon()
 	w.until("probed", func(st *catalog.State) bool {
 		return len(st.Servers.Get(name).GetQemu().GetMachineVersions()) == len(versions)

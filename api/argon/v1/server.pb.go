@@ -1051,9 +1051,11 @@ type QemuSupport struct {
 	// The optional CPU features that KVM can give to a guest, by QEMU's names. Empty without KVM.
 	CpuFeatures []string `protobuf:"bytes,2,rep,name=cpu_features,json=cpuFeatures,proto3" json:"cpu_features,omitempty"`
 	// The CPUID vendor, such as "GenuineIntel". Empty without KVM.
-	CpuVendor     string `protobuf:"bytes,3,opt,name=cpu_vendor,json=cpuVendor,proto3" json:"cpu_vendor,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CpuVendor string `protobuf:"bytes,3,opt,name=cpu_vendor,json=cpuVendor,proto3" json:"cpu_vendor,omitempty"`
+	// The newest Hardware.revision that the server's version of Argon can give to a guest.
+	HardwareRevision uint32 `protobuf:"varint,4,opt,name=hardware_revision,json=hardwareRevision,proto3" json:"hardware_revision,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *QemuSupport) Reset() {
@@ -1105,6 +1107,13 @@ func (x *QemuSupport) GetCpuVendor() string {
 		return x.CpuVendor
 	}
 	return ""
+}
+
+func (x *QemuSupport) GetHardwareRevision() uint32 {
+	if x != nil {
+		return x.HardwareRevision
+	}
+	return 0
 }
 
 // HostInventory lists the resources of a host that can be dedicated to a machine.
@@ -2356,12 +2365,13 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\blink_mtu\x18K \x01(\rR\alinkMtu\x12M\n" +
 	"\x12firewall_conflicts\x18L \x03(\v2\x1e.argon.v1.HostFirewallConflictR\x11firewallConflicts\x12)\n" +
 	"\x04qemu\x18M \x01(\v2\x15.argon.v1.QemuSupportR\x04qemu\x12<\n" +
-	"\fclock_offset\x18N \x01(\v2\x19.google.protobuf.DurationR\vclockOffsetJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"z\n" +
+	"\fclock_offset\x18N \x01(\v2\x19.google.protobuf.DurationR\vclockOffsetJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"\xa7\x01\n" +
 	"\vQemuSupport\x12)\n" +
 	"\x10machine_versions\x18\x01 \x03(\tR\x0fmachineVersions\x12!\n" +
 	"\fcpu_features\x18\x02 \x03(\tR\vcpuFeatures\x12\x1d\n" +
 	"\n" +
-	"cpu_vendor\x18\x03 \x01(\tR\tcpuVendor\"\x8b\x01\n" +
+	"cpu_vendor\x18\x03 \x01(\tR\tcpuVendor\x12+\n" +
+	"\x11hardware_revision\x18\x04 \x01(\rR\x10hardwareRevision\"\x8b\x01\n" +
 	"\rHostInventory\x12\x16\n" +
 	"\x06cpuset\x18\x01 \x01(\tR\x06cpuset\x122\n" +
 	"\n" +

@@ -2,6 +2,7 @@ package record
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 
 	"github.com/google/uuid"
@@ -19,6 +20,14 @@ const (
 	// HardwareRevision is the revision of new guests.
 	HardwareRevision = RevisionMultiqueue
 )
+
+// RevisionFits returns an error if a server's version of Argon is known to lack some of a running guest's devices.
+func RevisionFits(h *argonv1.Hardware, s *argonv1.Server) error {
+	if qemu := s.GetQemu(); qemu != nil && qemu.GetHardwareRevision() < h.GetRevision() {
+		return errors.New("guest was started by a newer version of Argon: update the target server first")
+	}
+	return nil
+}
 
 // SystemUUID returns a machine's SMBIOS system UUID.
 func SystemUUID(m *argonv1.Machine) string {

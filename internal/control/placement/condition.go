@@ -120,6 +120,10 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	if d.Started.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		add(errors.New("no available server has a CPU compatible with the one the machine was started on"), func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })
 	}
+	if d.Started.GetRevision() > 0 {
+		add(errors.New("the machine was started by a newer version of Argon than the available servers run"),
+			func(s *argonv1.Server) bool { return record.RevisionFits(d.Started, s) == nil })
+	}
 	if d.Level != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		add(fmt.Errorf("%w %s", ErrCPULevel, record.FormatEnum(d.Level)),
 			func(s *argonv1.Server) bool { return !record.ProcessorBelow(s, d.Level) })

@@ -52,7 +52,7 @@ func (h *Hypervisor) querySupport(ctx context.Context, path string, a hypervisor
 
 // parseSupport parses the replies to supportQueries, and recognizes each by its shape.
 func parseSupport(replies []byte) *argonv1.QemuSupport {
-	support := &argonv1.QemuSupport{}
+	support := &argonv1.QemuSupport{HardwareRevision: record.HardwareRevision}
 	for line := range bytes.Lines(replies) {
 		var machines struct{ Return []struct{ Name string } }
 		var cpu struct {

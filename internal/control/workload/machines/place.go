@@ -167,7 +167,8 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 	need.Platform = hardware.RunningPlatform(m.GetSpec().GetModel(), m.GetStatus().GetAcceleration())
 	free, platform := placement.FreeFor(st, serverID, need), checkSamePlatform(need.Platform, st.Servers.Get(m.GetAssignment().GetServerId()), s)
 	through, processor := bridgedNetworks(st, m), record.ProcessorFits(m.GetAssignment().GetActiveHardware(), s)
-	machineType := record.MachineVersionFits(record.MachineVersion(m.GetStatus().GetMachineType()), s)
+	machineType := cmp.Or(record.MachineVersionFits(record.MachineVersion(m.GetStatus().GetMachineType()), s),
+		record.RevisionFits(m.GetAssignment().GetActiveHardware(), s))
 	missing := slices.IndexFunc(through, func(lan *argonv1.Bridged) bool { return !record.SupportsBridged(s, lan) })
 	switch {
 	case serverID == m.GetAssignment().GetServerId():

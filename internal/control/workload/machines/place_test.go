@@ -180,6 +180,19 @@ func TestPlaceRequiresTPM(t *testing.T) {
 	refused(t, CanReceive(f.Relink(), m, "a"), "install swtpm")
 }
 
+func TestMigrationRequiresHardwareRevision(t *testing.T) {
+	f := newFixture("a", "b")
+	m := f.machine("m", "b")
+	m.Assignment.ActiveHardware = record.HardwareOf(m)
+	m.Assignment.ActiveHardware.Revision = record.RevisionMultiqueue
+	f.Servers.Get("a").Qemu = &argonv1.QemuSupport{HardwareRevision: record.RevisionWatchdog}
+	refused(t, CanReceive(f.Relink(), m, "a"), "update the target server")
+	f.Servers.Get("a").Qemu.HardwareRevision = record.RevisionMultiqueue
+	if err := CanReceive(f.Relink(), m, "a"); err != nil {
+		t.Error(err)
+	}
+}
+
 // A machine boots only on servers that have the CPU level guaranteed by the cluster's settings. It
 // migrates only to servers that support the CPU level with which it booted.
 func TestPlaceRequiresCPULevel(t *testing.T) {
