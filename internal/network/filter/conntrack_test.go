@@ -14,7 +14,9 @@ import (
 )
 
 func TestOneWorkloadCannotFillConntrack(t *testing.T) {
-	const limit = 4 * conntrackBuckets
+	// The connections of one bucket of a NIC fall into two buckets of its project. If they all fall into the same
+	// one, that bucket is closed to the other workloads. With n connections per bucket, the chance is 2^-n.
+	const limit = 24 * conntrackBuckets
 	const extraIP, extraMAC = "10.7.0.100", "00:00:5e:00:01:07"
 	w := newTestbed(t)
 	w.network.Members[0].Exceptions = &layout.Exceptions{IPs: prefixes(extraIP + "/32"), MACs: []string{extraMAC}}
@@ -37,7 +39,7 @@ func TestOneWorkloadCannotFillConntrack(t *testing.T) {
 		w.machine.Do(exec.Command("ip", "link", "set", "eth0", "address", sender.mac).Run)
 		w.apply()
 		w.server.Do(setLimit)
-		w.machine.Do(func() error { return openFlows(sender.ip, 10000+round*8*limit, 8*limit) })
+		w.machine.Do(func() error { return openFlows(sender.ip, 10000+round*4*limit, 4*limit) })
 	}
 	w.server.Do(func() error {
 		flows, err := netlink.ConntrackTableList(netlink.ConntrackTable, netlink.FAMILY_V4)
