@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -20,9 +19,7 @@ import (
 
 // startShop runs an app with a secret, a volume and backup hooks, in a network with a firewall rule.
 func startShop(c *backupCluster) {
-	password := filepath.Join(c.t.TempDir(), "password")
-	must(c.t, os.WriteFile(password, []byte("open-sesame"), 0o600))
-	c.do("secret set password --file", password)
+	c.do("secret set password --file", c.File("open-sesame"))
 	c.do("network create shop")
 	c.do("app run web --network shop --label env=prod --secret password --volume webdata:/data,size=64MiB --publish 8081:80", harness.Program(c.t),
 		"--backup-before", `["/web", "add", "/data/before"]`, "--backup-after", `["/web", "add", "/data/after"]`)
@@ -239,15 +236,18 @@ func TestRestoreOfPausedUpdate(t *testing.T) {
 	harness.NeedRoot(t)
 	site := devcluster.Options{Servers: 1, Netns: true}
 	c := newBackupCluster(t, site)
-	c.do("app run web --volume data:/data,size=64MiB --publish 8081:80", harness.Program(t))
+	c.do("secret set password --file", c.File("works"))
+	c.do("app run web --volume data:/data,size=64MiB --publish 8081:80 --secret password", harness.Program(t))
 	c.expectPage("/add", "1")
 	c.fails("app update web "+shellImage(t)+" -- false", "update paused")
+	c.fails("secret set password --file "+c.File("untested"), "update paused")
 	c.job("create app/web")
 
 	other := c.another(site)
 	other.fails("backup restore app/web", "argon app rollback web")
 	other.do("app rollback web")
 	other.expectPage("/add", "2")
+	other.expectPage("/file/run/secrets/password", "works")
 }
 
 func TestRestoreMountsNoOtherShare(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -164,4 +165,14 @@ func (c *Cluster) ExclusiveRuns(instanceID string, since time.Time) []Run {
 		last = slices.MaxFunc([]Run{last, run}, func(a, b Run) int { return a.End.Compare(b.End) })
 	}
 	return runs
+}
+
+// File returns the path of a new temporary file with the given content.
+func (c *Cluster) File(content string) string {
+	c.T.Helper()
+	path := filepath.Join(c.T.TempDir(), "file")
+	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+		c.T.Fatal(err)
+	}
+	return path
 }

@@ -44,7 +44,7 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *argonv1.Backup
 		return nil, err
 	}
 	if c.App != nil {
-		d.App.History, d.Machine = rollbackTarget(c.App), catalog.Named(&st.Machines, apps.Name(c.App, 1))
+		d.App.History, d.Machine = rollbackTarget(d.App), catalog.Named(&st.Machines, apps.Name(c.App, 1))
 		addresses := networkops.Successors{}
 		for m := range st.InstancesOf(c.App.GetMeta().GetId()) {
 			addresses.AddAddresses(m, m.GetMeta().GetId())
@@ -60,14 +60,19 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *argonv1.Backup
 	for _, mount := range c.Spec().GetShares() {
 		d.ShareIds[mount.GetName()] = record.OriginalID(shares.Named(st, mount.GetName()))
 	}
-	specs := []*argonv1.MachineSpec{c.Spec()}
+	specs := []*argonv1.MachineSpec{proto.CloneOf(c.Spec())}
 	for _, r := range d.GetApp().GetHistory() {
 		specs = append(specs, r.GetSpec().GetTemplate())
 	}
 	for _, spec := range specs {
-		if err := j.addInputs(ctx, st, d, &argonv1.Machine{Meta: c.Meta, Spec: spec}); err != nil {
-			return nil, err
+		for _, id := range st.ImagesToRun(&argonv1.Machine{Meta: c.Meta, Spec: spec}) {
+			if i := st.Images.Get(id); i != nil && !slices.Contains(d.GetImages(), i) {
+				d.Images = append(d.Images, i)
+			}
 		}
+	}
+	if err := j.addSecretsOf(ctx, st, d, specs); err != nil {
+		return nil, err
 	}
 	j.warnOfOmissions(c)
 	return d, nil
@@ -82,19 +87,26 @@ func rollbackTarget(g *argonv1.App) []*argonv1.AppRevision {
 	return nil
 }
 
-// addInputs adds the images and the secrets that a machine needs, unless the definition has them.
-func (j *job) addInputs(ctx context.Context, st *catalog.State, d *argonv1.BackupDefinition, m *argonv1.Machine) error {
-	for _, id := range st.ImagesToRun(m) {
-		if i := st.Images.Get(id); i != nil && !slices.Contains(d.GetImages(), i) {
-			d.Images = append(d.Images, i)
-		}
-	}
-	for _, use := range m.GetSpec().GetContainer().GetSecrets() {
-		if slices.ContainsFunc(d.GetSecrets(), func(s *argonv1.BackupSecret) bool { return s.GetMeta().GetName() == use.GetName() }) {
-			continue
-		}
-		if err := j.addSecret(ctx, d, catalog.Named(&st.Secrets, use.GetName()), use.GetVersion()); err != nil {
-			return err
+// addSecretsOf adds the secrets that a workload's specs use. A backup holds one value for each name, so a spec that
+// needs another version than an earlier spec in the list is changed to use a secret of its own.
+func (j *job) addSecretsOf(ctx context.Context, st *catalog.State, d *argonv1.BackupDefinition, specs []*argonv1.MachineSpec) error {
+	added := map[string]uint32{}
+	for _, spec := range specs {
+		for _, use := range spec.GetContainer().GetSecrets() {
+			s, name := catalog.Named(&st.Secrets, use.GetName()), use.GetName()
+			if version, ok := added[name]; ok && version != use.GetVersion() {
+				use.Name = withSuffix(name, shortHash(s.GetMeta().GetId(), fmt.Sprint(use.GetVersion())))
+			}
+			if _, ok := added[use.GetName()]; ok || s == nil {
+				continue
+			}
+			added[use.GetName()] = use.GetVersion()
+			if err := j.addSecret(ctx, d, s, use.GetVersion()); err != nil {
+				return err
+			}
+			if use.GetName() != name {
+				d.Secrets[len(d.Secrets)-1].Meta = &argonv1.Meta{Name: use.GetName()}
+			}
 		}
 	}
 	return nil

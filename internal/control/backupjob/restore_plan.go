@@ -467,7 +467,11 @@ func (p *plan) adaptSpec(st *catalog.State, s *argonv1.MachineSpec) {
 func (p *plan) dropOtherShares(st *catalog.State, s *argonv1.MachineSpec) {
 	s.Shares = slices.DeleteFunc(s.Shares, func(mount *argonv1.ShareMount) bool {
 		share, savedID := shares.Named(st, mount.GetName()), p.definition.GetShareIds()[mount.GetName()]
-		if share == nil || p.old.Meta != nil || backups.MatchesID(savedID, record.OriginalID(share)) {
+		switch {
+		case share == nil || p.old.Meta != nil || savedID == record.OriginalID(share):
+			return false
+		case savedID == "": // An earlier version of Argon made the backup.
+			p.notef("share %s is mounted by its name, because the backup lacks its ID: check that it is the right share", mount.GetName())
 			return false
 		}
 		p.notef("share %s is not mounted, because it is neither the original share nor restored from it", mount.GetName())

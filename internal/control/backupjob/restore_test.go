@@ -151,21 +151,21 @@ func TestRestoreStartsAwaitedJob(t *testing.T) {
 func TestRestoreMountsOnlyTheOriginalShare(t *testing.T) {
 	for name, tc := range map[string]struct {
 		savedID, id, originalID string
-		mounts                  int
+		mounts, notes           int
 	}{
-		"the original":            {"old", "old", "", 1},
-		"a restored share":        {"old", "new", "old", 1},
-		"a namesake":              {"old", "new", "", 0},
-		"another restored share":  {"old", "new", "other", 0},
-		"a backup without the ID": {"", "new", "", 1},
+		"the original":            {"old", "old", "", 1, 0},
+		"a restored share":        {"old", "new", "old", 1, 0},
+		"a namesake":              {"old", "new", "", 0, 1},
+		"another restored share":  {"old", "new", "other", 0, 1},
+		"a backup without the ID": {"", "new", "", 1, 1},
 	} {
 		st, p, share := catalog.NewState(), planOver(nil), appWith(t, `template {container {export {}}}`)
 		p.definition = &argonv1.BackupDefinition{ShareIds: map[string]string{"home": tc.savedID}}
 		share.Meta, share.OriginalId = &argonv1.Meta{Id: tc.id, Name: "home"}, tc.originalID
 		st.Apps.Put(tc.id, share)
 		spec := &argonv1.MachineSpec{Shares: []*argonv1.ShareMount{{Name: "home"}}}
-		if p.dropOtherShares(st, spec); len(spec.GetShares()) != tc.mounts || len(p.notes) != 1-tc.mounts {
-			t.Errorf("%s: got the mounts %v and the notes %q, want %d mounts", name, spec.GetShares(), p.notes, tc.mounts)
+		if p.dropOtherShares(st, spec); len(spec.GetShares()) != tc.mounts || len(p.notes) != tc.notes {
+			t.Errorf("%s: got the mounts %v and the notes %q, want %d and %d", name, spec.GetShares(), p.notes, tc.mounts, tc.notes)
 		}
 	}
 }
