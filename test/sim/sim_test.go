@@ -105,6 +105,9 @@ func loseLeader(t *testing.T, lease time.Duration) (lapses int, starved time.Dur
 	defer cancel()
 	settings := &argonv1.Settings{Lease: durationpb.New(lease), Balance: argonv1.Balance_BALANCE_OFF}
 	w := start(ctx, t, Options{Servers: 4, Settings: settings})
+	if err := w.Join(ctx, 80); err != nil {
+		t.Fatal(err)
+	}
 	var measuring sync.WaitGroup
 	measuring.Go(func() {
 		const step = 10 * time.Millisecond
@@ -112,10 +115,7 @@ func loseLeader(t *testing.T, lease time.Duration) (lapses int, starved time.Dur
 			starved += max(0, time.Since(before)-2*step)
 		}
 	})
-	err := w.Join(ctx, 80)
-	if err == nil {
-		_, err = w.KillLeader(ctx)
-	}
+	_, err := w.KillLeader(ctx)
 	lapses = w.Lapses()
 	cancel()
 	if measuring.Wait(); err != nil {
