@@ -3,7 +3,6 @@ package e2e_test
 import (
 	"context"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -73,12 +72,6 @@ func (c *storeTest) ceph(s *devcluster.Server, line string) string {
 	}
 }
 
-func (c *storeTest) file(content string) string {
-	path := filepath.Join(c.t.TempDir(), "file")
-	must(c.t, os.WriteFile(path, []byte(content), 0o600))
-	return path
-}
-
 func (c *storeTest) daemons(s *devcluster.Server) []int {
 	pids, err := s.PIDs(devcluster.Ceph)
 	must(c.t, err)
@@ -91,7 +84,7 @@ func TestStore(t *testing.T) {
 	s, device := c.via, cephtest.Device(t, osdBytes)
 	c.fails("store create big --replicas 2 --disk s1:"+device, "too few for 2 replicas")
 	c.fails("store create big --disk s1:/dev/null", "block device")
-	document := c.file("{kind: store, name: big, spec: {disks: ['s1:" + device + "']}}")
+	document := c.File("{kind: store, name: big, spec: {disks: ['s1:" + device + "']}}")
 	c.succeeds("apply -f "+document, "")
 	c.Eventually("the store is healthy", func() bool { return c.store().GetStatus().GetHealth() == cephrecord.StoreHealthy })
 	c.succeeds("diff -f "+document, "")
@@ -107,7 +100,7 @@ func TestStore(t *testing.T) {
 	t.Run("conformance", func(t *testing.T) {
 		t.Logf("%s", run(t, "go", "test", "-v", "-vet=off", "-count=1", "../../internal/volume/ceph/rbd", "-run=TestRBD/conformance", "-store-conf", cephClient(s).Conf))
 	})
-	c.ceph(s, "rados -p rbd put object "+c.file("content"))
+	c.ceph(s, "rados -p rbd put object "+c.File("content"))
 
 	before := c.daemons(s)
 	must(t, s.Kill(t.Context(), devcluster.Daemon))
@@ -137,24 +130,24 @@ func testExternalStore(t *testing.T, owner *storeTest) {
 	keyring := func(user string, caps ...string) string {
 		out, err := cephClient(owner.via).Run(t.Context(), "ceph", append([]string{"auth", "get-or-create", "client." + user}, caps...)...)
 		must(t, err)
-		return " --keyring " + c.file(string(out))
+		return " --keyring " + c.File(string(out))
 	}
-	add := "store add big --pool rbd --conf " + c.file("[global]\nmon host = "+owner.store().GetCeph().GetMonitors())
+	add := "store add big --pool rbd --conf " + c.File("[global]\nmon host = "+owner.store().GetCeph().GetMonitors())
 	limited, admin := keyring("rbd", "mon", "profile rbd", "osd", "profile rbd pool=rbd"), keyring(deploy.User)
-	wrong := " --keyring " + c.file("[client.rbd]\nkey = "+deploy.NewKey())
+	wrong := " --keyring " + c.File("[client.rbd]\nkey = "+deploy.NewKey())
 	c.fails(add+wrong, "the key is wrong")
 	c.fails(add+keyring("weak", "mon", "allow r", "osd", "allow rwx"), "cannot blocklist")
 	c.fails(add+limited+" --pool other", "pool other does not exist")
 	c.fails(add+limited+" --pool shares-data", "cannot write")
 	c.fails(add+admin+" --fs other", "file system other does not exist")
 	c.succeeds(add+limited, "external")
-	c.Eventually("the store's daemons are known", func() bool {
-		return slices.Contains(c.store().GetStatus().GetDaemonAddresses(), owner.store().GetDeployment().GetMonitors()[0].GetAddress())
-	})
+	if got := c.store().GetStatus().GetDaemonAddresses(); !slices.Contains(got, owner.store().GetDeployment().GetMonitors()[0].GetAddress()) {
+		t.Errorf("addresses of the new store's daemons: got %v, want the monitor's", got)
+	}
 	c.fails("store set big"+wrong, "the key is wrong")
 	c.fails("store set big --monitors 127.0.0.1:1", "unreachable")
 	c.succeeds("store set big"+admin, "external")
-	c.succeeds("diff -f "+c.file(c.Argon(c.via, "get", "store", "big", "-o", "yaml")), "")
+	c.succeeds("diff -f "+c.File(c.Argon(c.via, "get", "store", "big", "-o", "yaml")), "")
 	c.succeeds("store rm big", "")
 }
 
@@ -227,7 +220,7 @@ func (c *storeTest) openImage() func() {
 func TestStoreMembership(t *testing.T) {
 	c := newStoreTest(t, devcluster.Options{Servers: 2})
 	createCephStore(t, c.Cluster, "big", c.S(2))
-	c.ceph(c.via, "rados -p rbd put object "+c.file("content"))
+	c.ceph(c.via, "rados -p rbd put object "+c.File("content"))
 	c.via = c.S(1)
 	oneDisk := func() bool { return len(c.store().GetDeployment().GetDisks()) == 1 }
 

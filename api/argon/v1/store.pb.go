@@ -344,7 +344,7 @@ type StoreStatus struct {
 	Scrubbed *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=scrubbed,proto3" json:"scrubbed,omitempty"`
 	// The number of placement groups of the RBD pool in which a scrub found differences.
 	InconsistentGroups uint32 `protobuf:"varint,21,opt,name=inconsistent_groups,json=inconsistentGroups,proto3" json:"inconsistent_groups,omitempty"`
-	// For an external store: the sorted IP addresses of its monitors and OSDs, as last observed. At most 4,096.
+	// For an external store: the sorted IP addresses of its daemons, as last observed. At most 4,096.
 	DaemonAddresses []string `protobuf:"bytes,22,rep,name=daemon_addresses,json=daemonAddresses,proto3" json:"daemon_addresses,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache

@@ -222,7 +222,7 @@ func (n *Reconciler) applyChanges(st *catalog.State, c catalog.Changes) (list []
 			}
 			before, now := n.state.Stores.Get(r.ID), st.Stores.Get(r.ID)
 			moved := !slices.Equal(before.GetStatus().GetDaemonAddresses(), now.GetStatus().GetDaemonAddresses())
-			rebuild = rebuild || moved || (before == nil) != (now == nil)
+			rebuild = moved || (before == nil) != (now == nil)
 		case catalog.KindCluster: // Workloads must not reach the cluster ports on the console IP.
 			rebuild = rebuild || consoleip.Of(n.state.Cluster) != consoleip.Of(st.Cluster)
 		case catalog.KindFloatingIP:

@@ -176,7 +176,9 @@ func (m *manager) observe(ctx context.Context, c *cephcli.Client, s *argonv1.Sto
 		m.detailsRead = m.Now()
 		var err error
 		if s.GetDeployment() == nil {
-			err = probe.Addresses(bounded, c, next)
+			if next.DaemonAddresses, err = probe.Addresses(bounded, c); err != nil {
+				next.DaemonAddresses = old.GetDaemonAddresses()
+			}
 		}
 		if err := errors.Join(err, probe.Usage(bounded, c, next), probe.Scrubs(bounded, c, next)); err != nil {
 			m.Log.Warn("failed to read the details of Ceph store", "store", s.GetMeta().GetName(), "err", err)

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/cephstore"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
+	"github.com/argon-cluster/argon/internal/volume/ceph/probe"
 )
 
 // CreateStore records a new store after it has checked the disks or the connection.
@@ -31,8 +32,10 @@ func (s Stores) CreateStore(ctx context.Context, req *argonv1.CreateStoreRequest
 	store := &argonv1.Store{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: req.GetName()}, Type: argonv1.VolumeStore_VOLUME_STORE_CEPH}
 	key := req.GetKey()
 	if external := req.GetSpec().GetExternal(); external != nil {
-		store.Ceph = proto.CloneOf(external)
-		store.Ceph.Fsid, err = s.testConnection(ctx, req.GetName(), external, key)
+		var found probe.Cluster
+		found, err = s.testConnection(ctx, req.GetName(), external, key)
+		store.Ceph, store.Status = proto.CloneOf(external), &argonv1.StoreStatus{DaemonAddresses: found.Addresses}
+		store.Ceph.Fsid = found.FSID
 	} else {
 		key, err = deploy.NewKey(), s.planDeployment(ctx, st, store, req.GetSpec())
 	}

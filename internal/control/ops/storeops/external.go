@@ -46,30 +46,29 @@ func checkConnection(c *argonv1.CephConnection, key string) error {
 	return nil
 }
 
-// testConnection tests access to an external cluster from this server, and returns the cluster's
-// UUID. If key is empty, the connection's secret is used.
-func (s Stores) testConnection(ctx context.Context, name string, c *argonv1.CephConnection, key string) (fsid string, err error) {
+// testConnection tests access to an external cluster from this server. If key is empty, it uses the stored key.
+func (s Stores) testConnection(ctx context.Context, name string, c *argonv1.CephConnection, key string) (found probe.Cluster, err error) {
 	st := s.Parts.View.State()
 	if key == "" {
 		stored, ok := ops.ByName(&st.Secrets, c.GetKeySecret())
 		if !ok {
-			return "", ops.NotFound(catalog.KindSecret, c.GetKeySecret())
+			return found, ops.NotFound(catalog.KindSecret, c.GetKeySecret())
 		}
 		value, err := s.Parts.Secrets.Open(ctx, stored, secret.Latest(stored))
 		if err != nil {
-			return "", err
+			return found, err
 		}
 		key = string(value)
 	}
 	if err := checkConnection(c, key); err != nil {
-		return "", ops.Invalidf("%s: %w", subject(name), err)
+		return found, ops.Invalidf("%s: %w", subject(name), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	if fsid, err = probe.Access(ctx, c, key); err != nil {
-		return "", ops.Errorf(ops.ReasonUnsuitable, "%s: test Ceph from server %s: %w", subject(name), ops.ServerName(st, s.Parts.ServerID), err)
+	if found, err = probe.Access(ctx, c, key); err != nil {
+		return found, ops.Errorf(ops.ReasonUnsuitable, "%s: test Ceph from server %s: %w", subject(name), ops.ServerName(st, s.Parts.ServerID), err)
 	}
-	return fsid, nil
+	return found, nil
 }
 
 // reconnect replaces a store's monitors or credentials.

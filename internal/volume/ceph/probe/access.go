@@ -23,34 +23,43 @@ import (
 // unusedClient is a client instance at an address that is reserved for documentation (RFC 5737).
 const unusedClient = "192.0.2.1:0/1"
 
-// Access tests that a key can use a cluster's pool and file system and can fence clients. It returns
-// the cluster's UUID.
-func Access(ctx context.Context, to *argonv1.CephConnection, key string) (fsid string, err error) {
+// Cluster describes a Ceph cluster.
+type Cluster struct {
+	// FSID is the cluster's UUID.
+	FSID string
+	// Addresses is the result of the function Addresses.
+	Addresses []string
+}
+
+// Access tests that a key can use a cluster's pool and file system and can fence clients.
+func Access(ctx context.Context, to *argonv1.CephConnection, key string) (cluster Cluster, err error) {
 	dir, err := os.MkdirTemp("", "argon-ceph")
 	if err != nil {
-		return "", err
+		return Cluster{}, err
 	}
 	defer os.RemoveAll(dir)
 	anyCluster := proto.CloneOf(to)
 	anyCluster.Fsid = uuid.Nil.String()
 	c, err := cephcli.New(filepath.Join(dir, "ceph.conf"), anyCluster, key)
 	if err != nil {
-		return "", err
+		return Cluster{}, err
 	}
-	var cluster struct{ FSID string }
 	if err := c.JSON(ctx, &cluster, "ceph", "status"); err != nil {
-		return "", connectionError(c, err)
+		return Cluster{}, connectionError(c, err)
 	}
 	if want := to.GetFsid(); want != "" && !strings.EqualFold(want, cluster.FSID) {
-		return "", fmt.Errorf("the monitors belong to Ceph cluster %s, not %s", cluster.FSID, want)
+		return Cluster{}, fmt.Errorf("the monitors belong to Ceph cluster %s, not %s", cluster.FSID, want)
 	}
 	if err := checkPool(ctx, c); err != nil {
-		return "", err
+		return Cluster{}, err
 	}
 	if _, err := c.Run(ctx, "ceph", "osd", "blocklist", "add", unusedClient, "1"); err != nil {
-		return "", fmt.Errorf("client.%s cannot blocklist clients, which fencing requires (monitor capability \"profile rbd\"): %w", c.User, err)
+		return Cluster{}, fmt.Errorf("client.%s cannot blocklist clients, which fencing requires (monitor capability \"profile rbd\"): %w", c.User, err)
 	}
-	return cluster.FSID, checkFileSystem(ctx, c)
+	if cluster.Addresses, err = Addresses(ctx, c); err != nil {
+		return Cluster{}, err
+	}
+	return cluster, checkFileSystem(ctx, c)
 }
 
 // connectionError explains the failure of the first command.

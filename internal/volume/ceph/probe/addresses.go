@@ -5,35 +5,45 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
+	"syscall"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 )
 
-// daemon is a monitor in the output of "ceph mon dump", or an OSD in that of "ceph osd dump".
-type daemon struct {
-	Public struct {
-		Addrvec []struct{ Addr string }
-	} `json:"public_addrs"`
+// Addresses returns the sorted IP addresses of the cluster's daemons, at most fieldlimit.MaxList of them. It omits
+// the managers and the metadata servers if the key may not read their maps, as with the monitor profile "rbd".
+func Addresses(ctx context.Context, c *cephcli.Client) ([]string, error) {
+	var list []string
+	for _, service := range []string{"mon", "osd", "mgr", "fs"} {
+		var dump any
+		err := c.JSON(ctx, &dump, "ceph", service, "dump")
+		if err != nil && !errors.Is(err, syscall.EACCES) {
+			return nil, err
+		}
+		list = appendAddresses(list, dump)
+	}
+	slices.Sort(list)
+	list = slices.Compact(list)
+	return list[:min(len(list), fieldlimit.MaxList)], nil
 }
 
-// Addresses sets the addresses of the cluster's monitors and OSDs in status. After an error, they are unchanged.
-func Addresses(ctx context.Context, c *cephcli.Client, status *argonv1.StoreStatus) error {
-	var maps struct{ Mons, OSDs []daemon }
-	if err := errors.Join(c.JSON(ctx, &maps, "ceph", "mon", "dump"), c.JSON(ctx, &maps, "ceph", "osd", "dump")); err != nil {
-		return err
-	}
-	var addresses []string
-	for _, d := range slices.Concat(maps.Mons, maps.OSDs) {
-		for _, entry := range d.Public.Addrvec {
-			if at, err := netip.ParseAddrPort(entry.Addr); err == nil && !at.Addr().IsUnspecified() {
-				addresses = append(addresses, at.Addr().Unmap().WithZone("").String())
-			}
+// appendAddresses appends the IP addresses in a decoded map. Every map describes an endpoint as {"addr": "IP:PORT"},
+// but each in other places, which also change between releases.
+func appendAddresses(list []string, value any) []string {
+	switch value := value.(type) {
+	case []any:
+		for _, element := range value {
+			list = appendAddresses(list, element)
+		}
+	case map[string]any:
+		text, _ := value["addr"].(string)
+		if at, err := netip.ParseAddrPort(text); err == nil && !at.Addr().IsUnspecified() {
+			list = append(list, at.Addr().Unmap().WithZone("").String())
+		}
+		for _, field := range value {
+			list = appendAddresses(list, field)
 		}
 	}
-	slices.Sort(addresses)
-	addresses = slices.Compact(addresses)
-	status.DaemonAddresses = addresses[:min(len(addresses), fieldlimit.MaxList)]
-	return nil
+	return list
 }
