@@ -14,10 +14,8 @@ func ScaleTimeout(d time.Duration, servers int) time.Duration {
 	return d * time.Duration(1+servers/twiceFrom)
 }
 
-// Timeout scales a timeout d, chosen for a small cluster with the default lease, to this cluster. An administrator
-// lengthens the lease because servers or links are slow, and a request that always timed out on them would never
-// succeed. Timeout returns d if st is nil.
-func (st *State) Timeout(d time.Duration) time.Duration {
+// timeout implements View.Timeout. st may be nil.
+func (st *State) timeout(d time.Duration) time.Duration {
 	if st == nil {
 		return d
 	}

@@ -15,7 +15,7 @@ func TestTimeoutGrowsWithTheLease(t *testing.T) {
 	} {
 		st := NewState()
 		st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{Lease: durationpb.New(lease)}}
-		if got := st.Timeout(time.Second); got != want {
+		if got := st.timeout(time.Second); got != want {
 			t.Errorf("lease of %v: got %v, want %v", lease, got, want)
 		}
 	}

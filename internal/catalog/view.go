@@ -169,7 +169,7 @@ type kindsWaiter struct {
 }
 
 // Behind returns the time since the last message from the catalog, which bounds the staleness of
-// State. Up to one second is normal, and more in a large cluster (see State.Timeout).
+// State. Up to one second is normal, and more in a large cluster (see Timeout).
 func (v *View) Behind() time.Duration {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -219,13 +219,18 @@ func (v *View) Run(ctx context.Context) error {
 	}
 }
 
-// WithTimeout is like context.WithTimeout, but scales the timeout to the cluster. See State.Timeout.
+// Timeout scales a timeout d, chosen for a small cluster with the default lease, to this cluster. An administrator
+// lengthens the lease because servers or links are slow, and a request that always timed out on them would never
+// succeed. Timeout returns d until the view has loaded the catalog.
+func (v *View) Timeout(d time.Duration) time.Duration { return v.State().timeout(d) }
+
+// WithTimeout is like context.WithTimeout, but scales the timeout as Timeout does.
 func (v *View) WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, v.State().Timeout(d))
+	return context.WithTimeout(ctx, v.Timeout(d))
 }
 
 // idleTimeout returns the watch idle timeout.
-func (v *View) idleTimeout() time.Duration { return v.State().Timeout(v.baseIdleTimeout) }
+func (v *View) idleTimeout() time.Duration { return v.Timeout(v.baseIdleTimeout) }
 
 // pageTimeout returns the timeout for reading one page of the catalog. It starts short, because a
 // retry may reach a different etcd member.

@@ -604,7 +604,7 @@ func (m *Member) Removed() <-chan struct{} {
 // scaleTimeout implements etcd.Scale.
 func (m *Member) scaleTimeout(d time.Duration) time.Duration {
 	if view := m.confinement.View.Load(); view != nil {
-		return view.State().Timeout(d)
+		return view.Timeout(d)
 	}
 	return d
 }

@@ -66,9 +66,10 @@ func (m *mirroredVolume) GetVolume(ctx context.Context, id string) (*argonv1.Vol
 	return m.server.member.Store().Volumes.Get(ctx, id)
 }
 
-func (*mirroredVolume) Volume(string) *argonv1.Volume        { return nil }
-func (*mirroredVolume) ServerAlive(string) bool              { return true }
-func (*mirroredVolume) VolumeChanged(string) <-chan struct{} { return nil }
+func (*mirroredVolume) Volume(string) *argonv1.Volume         { return nil }
+func (*mirroredVolume) ServerAlive(string) bool               { return true }
+func (*mirroredVolume) VolumeChanged(string) <-chan struct{}  { return nil }
+func (*mirroredVolume) Timeout(d time.Duration) time.Duration { return d }
 
 func (m *mirroredVolume) Dial(_ context.Context, _ *argonv1.Volume, r *argonv1.Replica, epoch uint64) (mirror.Link, wire.Info, error) {
 	if m.unreachable.Load() == r.GetId() {

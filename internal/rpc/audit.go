@@ -196,7 +196,7 @@ func (a *API) audit(ctx context.Context, c auditedCall) {
 	if e == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
+	ctx, cancel := p.View.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
 	// A compromised confined server could make enough calls to evict the older entries.
 	store := !record.Confined(st.Servers.Get(e.GetServerId())) && a.limiter.Take(p.Now(), auditBuckets(ctx, st, e.GetAudit())...) == 0

@@ -47,8 +47,9 @@ func (d usageDescs) collect(out chan<- prometheus.Metric, c history.Counters, la
 }
 
 var (
-	workloadUsage      = newUsageDescs("workload", "project", "workload", "app")
-	workloadHostMemory = desc("argon_workload_host_memory_bytes", "Memory of the server that the workload occupies.", "project", "workload", "app")
+	workloadLabels     = []string{"project", "workload", "app"}
+	workloadUsage      = newUsageDescs("workload", workloadLabels...)
+	workloadHostMemory = desc("argon_workload_host_memory_bytes", "Memory of the server that the workload occupies.", workloadLabels...)
 	serverUsage        = newUsageDescs("server", "server")
 	serverCPUs         = desc("argon_server_cpus", "Number of CPUs of the server.", "server")
 	serverMemory       = desc("argon_server_memory_size_bytes", "Installed memory of the server.", "server")

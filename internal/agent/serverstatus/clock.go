@@ -55,7 +55,7 @@ func (r *Reporter) measureClock(ctx context.Context, reference string) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, clockTimeout)
+	ctx, cancel := r.View.WithTimeout(ctx, clockTimeout)
 	defer cancel()
 	// "OPTIONS *" is HTTP's ping (RFC 9110, section 9.3.7).
 	ping := &url.URL{Scheme: base.Scheme, Host: base.Host, Opaque: "*"}

@@ -54,7 +54,7 @@ func (c *Coordinator) announceStop(ctx context.Context, guestsStopped bool) bool
 // awaitOtherStops gives servers that were signaled together with this one time to announce it.
 func (c *Coordinator) awaitOtherStops(ctx context.Context) {
 	others := func(st *catalog.State) bool { return othersStopping(st, c.ServerID) }
-	if !c.await(ctx, signalSkew, others) && (c.catalogSilent(ctx, c.View.State().Timeout(announceTimeout)) || !others(c.View.State())) {
+	if !c.await(ctx, signalSkew, others) && (c.catalogSilent(ctx, c.View.Timeout(announceTimeout)) || !others(c.View.State())) {
 		return
 	}
 	c.await(ctx, groupSkew, func(st *catalog.State) bool { return record.ShuttingDown(st.Cluster) })
@@ -107,7 +107,7 @@ func (c *Coordinator) shuttingDown() bool { return record.ShuttingDown(c.View.St
 // early if there is no shutdown, or no quorum to advance it.
 func (c *Coordinator) awaitOrderedStop(ctx context.Context) {
 	for c.shuttingDown() && hasActiveWorkloads(c.View.State(), c.ServerID) {
-		if c.catalogSilent(ctx, c.View.State().Timeout(orderTimeout)) || backoff.Sleep(ctx, shutdownRiskPoll) != nil {
+		if c.catalogSilent(ctx, c.View.Timeout(orderTimeout)) || backoff.Sleep(ctx, shutdownRiskPoll) != nil {
 			return
 		}
 	}

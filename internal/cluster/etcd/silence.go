@@ -37,7 +37,7 @@ type silenceWatch struct {
 	delay, timeout time.Duration
 }
 
-// Scale is catalog.State.Timeout for the last known state of the catalog. A nil Scale changes nothing.
+// Scale is catalog.View.Timeout, for clients that exist before the view does. A nil Scale changes nothing.
 type Scale func(time.Duration) time.Duration
 
 func (s Scale) of(d time.Duration) time.Duration {

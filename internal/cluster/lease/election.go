@@ -147,7 +147,7 @@ func readLeader(ctx context.Context, p *etcd.Session, timeout time.Duration) (le
 func Campaign(
 	ctx context.Context, p *etcd.Session, view *catalog.View, lease clientv3.LeaseID, claim bool,
 ) (won int64, err error) {
-	timeout := view.State().Timeout(campaignTimeout)
+	timeout := view.Timeout(campaignTimeout)
 	l, err := readLeader(ctx, p, timeout)
 	if err != nil {
 		return 0, err
@@ -222,7 +222,7 @@ func (e *Election) runAsLeader(
 // the etcd revision at which the server became the leader.
 func whileLeading(ctx context.Context, p *etcd.Session, view *catalog.View, won int64) {
 	for ctx.Err() == nil {
-		l, err := readLeader(ctx, p, view.State().Timeout(campaignTimeout))
+		l, err := readLeader(ctx, p, view.Timeout(campaignTimeout))
 		if err == nil && l.since != won {
 			return
 		}

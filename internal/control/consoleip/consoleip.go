@@ -95,11 +95,8 @@ func plan(st *catalog.State, retry bool) (serverID, problem string) {
 	return ids[i], status.GetIpProblem()
 }
 
-const (
-	// failureTimeout is how long a newly assigned server may fail before the next one is tried.
-	failureTimeout = 10 * time.Second
-	writeTimeout   = 2 * time.Second
-)
+// failureTimeout is how long a newly assigned server may fail before the next one is tried.
+const failureTimeout = 10 * time.Second
 
 // Leader keeps the console IP assigned. All fields are required.
 type Leader struct {
@@ -139,8 +136,6 @@ func (l Leader) Run(ctx context.Context) error {
 // Record writes the console IP's server and problem to the catalog. It has no effect if the address
 // or its server is no longer the one in seen.
 func Record(ctx context.Context, store *catalog.Store, seen *argonv1.Cluster, serverID, problem string) error {
-	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
-	defer cancel()
 	_, err := store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		if Of(c) == Of(seen) && c.GetConsole().GetServerId() == seen.GetConsole().GetServerId() {
 			c.Console = cmp.Or(c.Console, &argonv1.ConsoleStatus{})

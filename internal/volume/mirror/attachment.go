@@ -32,6 +32,8 @@ type View interface {
 	// VolumeChanged returns a channel that is closed no later than the next change to the volume or
 	// to a lease.
 	VolumeChanged(id string) <-chan struct{}
+	// Timeout scales a timeout to the speed of the cluster's servers.
+	Timeout(time.Duration) time.Duration
 }
 
 // Message is one request to a replica within a session. The Link that sends the message owns the

@@ -17,6 +17,7 @@ import (
 // for concurrent use.
 type promiseClient struct {
 	connect func(context.Context) (net.Conn, error)
+	view    View
 	redial  redialer
 	// slots is a semaphore that keeps the outstanding requests within the connection's queue.
 	slots chan struct{}
@@ -32,8 +33,8 @@ type promiseDial struct {
 	err  error
 }
 
-func newPromiseClient(connect func(context.Context) (net.Conn, error)) *promiseClient {
-	return &promiseClient{connect: connect, slots: make(chan struct{}, localQueue/2)}
+func newPromiseClient(view View, connect func(context.Context) (net.Conn, error)) *promiseClient {
+	return &promiseClient{connect: connect, view: view, slots: make(chan struct{}, localQueue/2)}
 }
 
 // promise asks the replica in the greeting for a promise. It tries twice, because the connection may
@@ -87,7 +88,7 @@ func (c *promiseClient) dial() *promiseDial {
 	c.last = dial
 	go func() {
 		defer close(dial.done)
-		ctx, cancel := context.WithTimeout(context.Background(), dialTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), c.view.Timeout(dialTimeout))
 		defer cancel()
 		var nc net.Conn
 		if nc, dial.err = c.redial.dial(ctx, c.connect); dial.err == nil {

@@ -32,8 +32,9 @@ const (
 	// small writes on the first connection do not queue behind them. Another connection is opened
 	// when even the least loaded one has saturatedBytes in flight.
 	bulkThreshold, saturatedBytes = 64 << 10, 2 << 20
-	// joinPause is the delay after a failure to open an additional connection.
-	joinPause = 10 * time.Second
+	// joinTimeout bounds an attempt to open an additional connection, for which no request waits.
+	// joinPause is the delay after a failure.
+	joinTimeout, joinPause = 10 * time.Second, 10 * time.Second
 )
 
 // remoteLink is a Link to a replica on another server. A message may use any of the link's
@@ -117,7 +118,7 @@ func (l *remoteLink) bulkConn() *replicaConn {
 
 // join adds a connection to the session. The link keeps working if that fails.
 func (l *remoteLink) join() {
-	ctx, cancel := context.WithTimeout(l.ctx, dialTimeout)
+	ctx, cancel := context.WithTimeout(l.ctx, joinTimeout)
 	defer cancel()
 	conn, _, err := l.open(ctx, l.first.session)
 	if err == nil && conn.session != l.first.session { // the connection did not join the session

@@ -29,9 +29,8 @@ type runner struct {
 	session uint64
 }
 
-const (
-	dialTimeout = 2 * time.Second
-)
+// dialTimeout bounds an attempt to connect to a replica, including the handshakes. See View.Timeout.
+const dialTimeout = 2 * time.Second
 
 // dialPauses is the backoff between attempts to connect to a replica.
 var dialPauses = backoff.Exponential{Initial: 100 * time.Millisecond, Max: time.Second}
@@ -149,7 +148,7 @@ func (r *runner) connect() bool {
 	if rep == nil {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(r.ctx, dialTimeout)
+	ctx, cancel := context.WithTimeout(r.ctx, a.opts.View.Timeout(dialTimeout))
 	if rep.GetServerId() == a.opts.Primary.ServerID {
 		// Do not time out on a local replica. Retrying would only add load to a slow disk.
 		cancel()

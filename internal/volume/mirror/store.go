@@ -204,7 +204,7 @@ func (s *Store) promise(ctx context.Context, volumeID string, at Location, epoch
 		}
 		return r.Promise(ctx, epoch, s.ServerID, d)
 	}
-	client, _ := s.promisers.LoadOrStore(at.ServerID, newPromiseClient(func(ctx context.Context) (net.Conn, error) {
+	client, _ := s.promisers.LoadOrStore(at.ServerID, newPromiseClient(s.View, func(ctx context.Context) (net.Conn, error) {
 		return s.Connect(ctx, at.ServerID, wire.PromiseProtocol)
 	}))
 	return client.(*promiseClient).promise(ctx, wire.Greeting{ClusterID: s.ClusterID, VolumeID: volumeID, ReplicaID: at.ReplicaID, Epoch: epoch}, d)

@@ -103,3 +103,6 @@ func (r *Records) VolumeChanged(string) <-chan struct{} {
 	defer r.mu.Unlock()
 	return r.changed
 }
+
+// Timeout implements mirror.View.
+func (*Records) Timeout(d time.Duration) time.Duration { return d }

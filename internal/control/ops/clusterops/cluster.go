@@ -178,7 +178,7 @@ func (s Bootstrap) Status(ctx context.Context, _ *argonv1.StatusRequest) (*argon
 	if p == nil {
 		return res, nil
 	}
-	bounded, cancel := context.WithTimeout(ctx, statusTimeout)
+	bounded, cancel := p.View.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	if p.View.State().ScopeServerID != "" {
 		res.State = argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM
@@ -202,7 +202,7 @@ func (s Bootstrap) Status(ctx context.Context, _ *argonv1.StatusRequest) (*argon
 		res.Survivability = survivability(st, res.GetSpareCapacity())
 	}
 	if !quorum && p.DescribeFrozen != nil {
-		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+		ctx, cancel := p.View.WithTimeout(ctx, statusTimeout)
 		defer cancel()
 		if frozen := p.DescribeFrozen(ctx); frozen != "" {
 			res.Warnings = slices.Insert(res.Warnings, 0, frozen)
@@ -262,7 +262,7 @@ func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) [
 
 // Warnings returns the same warnings as Status, based on this server's view of the catalog.
 func Warnings(ctx context.Context, p *ops.Parts) []apiview.Warning {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	ctx, cancel := p.View.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	load, _ := p.Members.CatalogLoad(ctx) // optional, as in Status
 	st := p.View.State()

@@ -42,7 +42,7 @@ func (s Networks) addCounters(ctx context.Context, st *catalog.State, members []
 		byServer[id][layout.TapName(m.GetMeta().GetId(), member.GetMac())] = member
 	}
 	delete(byServer, "")
-	ctx, cancel := context.WithTimeout(ctx, counterTimeout)
+	ctx, cancel := s.Parts.View.WithTimeout(ctx, counterTimeout)
 	defer cancel()
 	calls := panics.NewGroup()
 	calls.SetLimit(counterConcurrency)
