@@ -189,6 +189,13 @@ func instanceNumbers(st *catalog.State, g *argonv1.App, total uint64) (numbers [
 	for _, slot := range apps.Slots(st, g) {
 		numbers, taken[slot.Number] = append(numbers, slot.Number), true
 	}
+	if len(numbers) < count {
+		for _, n := range apps.NumbersWithVolumes(st, g) {
+			if !taken[n] {
+				numbers, taken[n] = append(numbers, n), true
+			}
+		}
+	}
 	for n := uint32(1); len(numbers) < count; n++ {
 		if !taken[n] {
 			numbers = append(numbers, n)

@@ -9,6 +9,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
 )
 
@@ -67,5 +68,25 @@ func TestUsageCoversCheckpointsInAdvance(t *testing.T) {
 		if taken := UsageOf(st); requested != want || taken != want {
 			t.Errorf("checkpoint %s changes the usage from %+v to %+v, and then to %+v", id, want, requested, taken)
 		}
+	}
+}
+
+// Server S ran instance 3 before it was drained.
+func TestReturningServerReusesVolumes(t *testing.T) {
+	st, s := catalog.NewState(), &argonv1.Server{Meta: &argonv1.Meta{Id: "S"}, Roles: record.AllRoles()}
+	record.SetCapability(s, record.CapContainers, true)
+	g := &argonv1.App{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Spec: &argonv1.AppSpec{
+		Everywhere: true, Volumes: []*argonv1.AppVolume{{Name: "data-{instance}", SizeBytes: 10}},
+	}}
+	st.Servers.Put("S", s)
+	st.Apps.Put("A", g)
+	st.Volumes.Put("V", &argonv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "data-3"}, SizeBytes: 10})
+	for _, s.Drain = range []*argonv1.Drain{{}, nil} {
+		if got := UsageOf(st).StorageBytes; got != 10 {
+			t.Errorf("drained = %v: got %d bytes, want 10", s.GetDrain() != nil, got)
+		}
+	}
+	if got := apps.Slots(st, g); len(got) != 1 || got[0].Number != 3 {
+		t.Errorf("got the slots %v, want instance 3", got)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -46,8 +47,8 @@ func Count(s *argonv1.AppSpec) uint32 {
 // Slots returns one Slot for each instance that the app should have, sorted by instance number.
 //
 // If the app runs on every server, existing instances keep their numbers, and a server without an
-// instance gets the lowest free number. A number is skipped if that instance's local volumes are on
-// another server. The other server can then reuse those volumes when it comes back.
+// instance gets a free number that has volumes, or else the lowest free number. A number is skipped if that
+// instance's local volumes are on another server. The other server can then reuse those volumes when it comes back.
 func Slots(st *catalog.State, g *argonv1.App) []Slot {
 	if !g.GetSpec().GetEverywhere() {
 		list := make([]Slot, Count(g.GetSpec()))
@@ -61,6 +62,7 @@ func Slots(st *catalog.State, g *argonv1.App) []Slot {
 		at[m.GetInstanceOf().GetServerId()], taken[m.GetInstanceOf().GetNumber()] = m.GetInstanceOf().GetNumber(), true
 	}
 	var list []Slot
+	withVolumes := sync.OnceValue(func() []uint32 { return NumbersWithVolumes(st, g) })
 	free, accepts := uint32(0), record.AcceptsWorkloads
 	if record.ServerMount(g.GetSpec().GetTemplate()) != nil {
 		accepts = record.AcceptsMounts
@@ -71,11 +73,15 @@ func Slots(st *catalog.State, g *argonv1.App) []Slot {
 		}
 		n := at[id]
 		if n == 0 {
+			usable := func(n uint32) bool { return !taken[n] && !hasVolumeElsewhere(st, g, n, id) }
 			for taken[free] {
 				free++
 			}
-			for n = free; taken[n] || hasVolumeElsewhere(st, g, n, id); {
+			for n = free; !usable(n); {
 				n++
+			}
+			if i := slices.IndexFunc(withVolumes(), usable); i >= 0 {
+				n = withVolumes()[i]
 			}
 			taken[n] = true
 		}
@@ -83,6 +89,29 @@ func Slots(st *catalog.State, g *argonv1.App) []Slot {
 	}
 	slices.SortFunc(list, func(a, b Slot) int { return cmp.Compare(a.Number, b.Number) })
 	return list
+}
+
+// NumbersWithVolumes returns the instance numbers for which one of an app's per-instance volumes exists, in ascending
+// order.
+func NumbersWithVolumes(st *catalog.State, g *argonv1.App) (numbers []uint32) {
+	for _, want := range g.GetSpec().GetVolumes() {
+		prefix, _, perInstance := strings.Cut(want.GetName(), InstancePlaceholder)
+		if !perInstance {
+			continue
+		}
+		for v := range catalog.NamedFrom(&st.InProjectOf(g).Volumes, prefix) {
+			rest, ok := strings.CutPrefix(v.GetMeta().GetName(), prefix)
+			if !ok {
+				break
+			}
+			var n uint32
+			if _, err := fmt.Sscanf(rest, "%d", &n); err == nil && n > 0 && n <= MaxInstances && VolumeName(want, n) == prefix+rest {
+				numbers = append(numbers, n)
+			}
+		}
+	}
+	slices.Sort(numbers)
+	return slices.Compact(numbers)
 }
 
 // IsSurplus reports whether m is an instance that its app no longer needs, or needs only during an update.
