@@ -273,6 +273,8 @@ func (w *World) stopServers() {
 	for _, cli := range w.clients {
 		_ = cli.Close()
 	}
+	w.mu.Lock() // The voters still probe the servers.
+	defer w.mu.Unlock()
 	w.servers, w.clients, w.shared, w.guests.at = nil, nil, nil, nil
 }
 
