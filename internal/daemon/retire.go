@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/share/hostmount"
+	"github.com/argon-cluster/argon/internal/volume/disks"
 )
 
 // CheckDeletable returns an error if a directory contains files, but no server has used it.
@@ -55,6 +56,9 @@ func (p paths) used() bool {
 // deleteAll empties the directory, and removes it unless it is or contains a mount point. The markers go last,
 // because a repeated Retire needs them.
 func (p paths) deleteAll() error {
+	if err := p.unmountDisks(); err != nil {
+		return err
+	}
 	entries, err := os.ReadDir(p.dir)
 	if err != nil {
 		return err
@@ -72,6 +76,20 @@ func (p paths) deleteAll() error {
 		}
 	}
 	_ = unix.Rmdir(p.dir)
+	return nil
+}
+
+// unmountDisks detaches the additional disks, whose data is not the directory's.
+func (p paths) unmountDisks() error {
+	dir := disks.MountDir(p.volumes())
+	entries, _ := os.ReadDir(dir) // Most servers have no such disk.
+	for _, entry := range entries {
+		path := filepath.Join(dir, entry.Name())
+		err := unix.Unmount(path, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
+		if err != nil && !errors.Is(err, unix.EINVAL) { // EINVAL: The path is not a mount point.
+			return fmt.Errorf("unmount disk %s: %w", path, err)
+		}
+	}
 	return nil
 }
 

@@ -5,6 +5,10 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/volume/disks"
 )
 
 func TestRetire(t *testing.T) {
@@ -39,4 +43,22 @@ func TestRetire(t *testing.T) {
 		t.Errorf("the directory remains: %v", err)
 	}
 	expect("second run", true, false, false)
+}
+
+func TestRetireKeepsAdditionalDisks(t *testing.T) {
+	p, disk := paths{dir: t.TempDir()}, t.TempDir()
+	at, replica := filepath.Join(disks.MountDir(p.volumes()), "fast"), filepath.Join(disk, "replica")
+	if err := errors.Join(os.MkdirAll(at, 0o700), os.WriteFile(replica, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Mount(disk, at, "", unix.MS_BIND, ""); errors.Is(err, unix.EPERM) {
+		t.Skip("needs root")
+	} else if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = unix.Unmount(at, unix.MNT_DETACH) })
+	err := p.deleteAll()
+	if _, missing := os.Stat(replica); err != nil || missing != nil {
+		t.Errorf("deleteAll returned %v, and stat of the replica returned %v", err, missing)
+	}
 }

@@ -86,11 +86,14 @@ func (a diskEntry) mount(ctx context.Context, source string) error {
 	return err
 }
 
+// MountDir returns the directory that holds the mount points of the additional disks. See OpenDisks for main.
+func MountDir(main string) string { return filepath.Join(filepath.Dir(main), "disks") }
+
 // OpenDisks finds and mounts a server's disks. The main argument is the path of the main disk
 // inside the server's directory. A missing disk does not cause an error. That disk's health state
 // reports the problem instead.
 func OpenDisks(ctx context.Context, main string, log *slog.Logger) (*Disks, error) {
-	d := &Disks{dir: filepath.Join(filepath.Dir(main), "disks"), log: log, changed: make(chan struct{}, 1)}
+	d := &Disks{dir: MountDir(main), log: log, changed: make(chan struct{}, 1)}
 	first, err := OpenDisk(main, log)
 	if err != nil {
 		return nil, err
