@@ -18,6 +18,10 @@ type Original struct {
 	// or OVF. Empty means unspecified.
 	Bus, NIC                        string
 	Q35, LocalTime, TPM, SecureBoot bool
+	// HyperV is set if the guest had Hyper-V enlightenments.
+	HyperV bool
+	// WatchdogStops is set if the watchdog powered the machine off.
+	WatchdogStops bool
 }
 
 // Nearest returns the hardware model on which an imported guest is most likely to boot. The
@@ -37,6 +41,12 @@ func Nearest(h Original) (m *argonv1.Model, notes []string) {
 	}
 	if h.LocalTime {
 		m.Clock, m.Pointer = local, usb
+	}
+	if h.HyperV {
+		m.HyperV = hyperV
+	}
+	if h.WatchdogStops {
+		m.Watchdog = argonv1.Watchdog_WATCHDOG_STOP
 	}
 	if h.TPM {
 		m.Tpm = tpm

@@ -88,6 +88,6 @@ func (m *Machine) convert(format argonv1.DefinitionFormat, from io.Reader, disks
 	if err != nil {
 		return nil, err
 	}
-	m.Spec, m.Notes = res.GetSpec(), append(m.Notes, res.GetNotes()...)
+	m.Spec, m.UUID, m.Notes = res.GetSpec(), res.GetSpec().GetSystemUuid(), append(m.Notes, res.GetNotes()...)
 	return res.GetDisks(), nil
 }

@@ -89,6 +89,7 @@ func (m *Machine) applyIncus(i *incusInstance) {
 	h.uuid = i.Config["volatile.uuid"]
 	h.Q35, h.NIC, h.SecureBoot = true, "virtio", i.Config["security.secureboot"] != "false"
 	h.LocalTime = strings.HasPrefix(strings.ToLower(i.Config["image.os"]), "windows")
+	h.HyperV = h.LocalTime
 	for _, name := range slices.SortedFunc(maps.Keys(i.Devices), compareNumbered) {
 		switch d := i.Devices[name]; {
 		case d["type"] == "nic":

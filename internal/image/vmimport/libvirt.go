@@ -109,6 +109,9 @@ func (m *Machine) readDomain(text []byte) ([]element, error) {
 	if domain.attr("type") == "xen" {
 		return disks, m.applyXen(h, cmp.Or(map[string]string{"hvm": "hvm", "xenpvh": "pvh"}[os.first("type").Text], "pv"))
 	}
+	h.cpuType, h.machineType = cmp.Or(domain.first("cpu").first("model").Text, domain.first("cpu").attr("mode")), os.first("type").attr("machine")
+	h.HyperV = len(domain.first("features").all("hyperv")) > 0
+	h.WatchdogStops = slices.Contains([]string{"poweroff", "shutdown"}, devices.first("watchdog").attr("action"))
 	m.applyConfig(h)
 	return disks, m.applyArchitecture(os.first("type").attr("arch"))
 }

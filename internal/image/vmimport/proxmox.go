@@ -78,6 +78,10 @@ func (m *Machine) readProxmox(text string, disks []string) []string {
 		}
 	}
 	h.Q35, h.TPM = strings.Contains(conf["machine"], "q35"), conf["tpmstate0"] != ""
+	h.cpuType, _, _ = strings.Cut(strings.TrimPrefix(conf["cpu"], "cputype="), ",")
+	h.machineType = proxmoxMachineType.FindString(conf["machine"])
+	h.HyperV = proxmoxHyperV.MatchString(conf["ostype"])
+	h.WatchdogStops = strings.Contains(conf["watchdog"], "poweroff") || strings.Contains(conf["watchdog"], "shutdown")
 	h.SecureBoot = h.Q35 && strings.Contains(conf["efidisk0"], "pre-enrolled-keys=1")
 	h.LocalTime = conf["localtime"] == "1" || conf["localtime"] == "" && strings.HasPrefix(conf["ostype"], "w")
 	if h.Bus = strings.TrimRight(disks[0], digits); h.Bus == "scsi" {
@@ -95,6 +99,12 @@ func (m *Machine) readProxmox(text string, disks []string) []string {
 	m.readProxmoxScheduling(conf)
 	return disks
 }
+
+var (
+	proxmoxMachineType = regexp.MustCompile(`pc-\w+-[\d.]+`)
+	// proxmoxHyperV matches the types of Windows Vista and later.
+	proxmoxHyperV = regexp.MustCompile(`^(wvista|w2k8|win\d+)$`)
+)
 
 const digits = "0123456789"
 

@@ -40,9 +40,25 @@ func TestSystemUUIDIsImported(t *testing.T) {
 		{libvirt, "<domain><uuid>none</uuid></domain>", ""},
 		{libvirt, "<domain><uuid>" + id + "</uuid><os><type arch='aarch64'/></os></domain>", ""},
 	} {
-		res, err := Convert(&argonv1.ConvertMachineDefinitionRequest{Format: tc.format, Definition: []byte(tc.text)})
-		if got := res.GetSpec().GetSystemUuid(); err != nil || got != tc.want {
-			t.Errorf("%s: got %q, %v; want %q", tc.text, got, err, tc.want)
+		m := &Machine{converter: Convert}
+		if _, err := m.convert(tc.format, strings.NewReader(tc.text), nil); err != nil || m.UUID != tc.want {
+			t.Errorf("%s: got %q, %v; want %q", tc.text, m.UUID, err, tc.want)
+		}
+	}
+}
+
+func TestPlatformSettingsAreImportedOrNoted(t *testing.T) {
+	for format, text := range map[argonv1.DefinitionFormat]string{
+		argonv1.DefinitionFormat_DEFINITION_FORMAT_PROXMOX: "scsi0: disk\nostype: win10\ncpu: host,flags=+aes\n" +
+			"machine: pc-q35-8.1+pve0\nwatchdog: model=i6300esb,action=poweroff",
+		argonv1.DefinitionFormat_DEFINITION_FORMAT_LIBVIRT: `<domain><os><type machine="pc-q35-8.1"/></os><cpu mode="host-model"/>
+			<features><hyperv/></features><devices><watchdog action="poweroff"/></devices></domain>`,
+	} {
+		res, err := Convert(&argonv1.ConvertMachineDefinitionRequest{Format: format, Definition: []byte(text)})
+		m, notes := res.GetSpec().GetModel(), strings.Join(res.GetNotes(), "\n")
+		if m.GetHyperV() != argonv1.HyperV_HYPER_V_ON || m.GetWatchdog() != argonv1.Watchdog_WATCHDOG_STOP ||
+			!strings.Contains(notes, `CPU type "host`) || !strings.Contains(notes, "version 8.1") {
+			t.Errorf("%v: got the model %v and the notes %q, %v", format, m, notes, err)
 		}
 	}
 }

@@ -19,6 +19,8 @@ type sourceConfig struct {
 	uefi              bool
 	macs              []string
 	uuid              string
+	// cpuType and machineType are in the source's terms.
+	cpuType, machineType string
 }
 
 // applyConfig builds m.Spec from the source configuration.
@@ -34,6 +36,12 @@ func (m *Machine) applyConfig(h sourceConfig) {
 	}
 	if h.TPM {
 		m.note("the machine gets a new TPM: have the recovery keys of encrypted disks ready")
+	}
+	if h.cpuType != "" {
+		m.note("CPU type %.40q is not imported: the machine gets the cluster's, unless you give --cpu-type", h.cpuType)
+	}
+	if version := record.MachineVersion(h.machineType); version != "" {
+		m.note("version %s of the machine type is not imported: the machine gets the newest", version)
 	}
 	model, notes := hardware.Nearest(h.Original)
 	m.Spec.Model, m.Notes = model, append(m.Notes, notes...)

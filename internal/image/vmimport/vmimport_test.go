@@ -86,7 +86,8 @@ func TestLibvirt(t *testing.T) {
 	must(t, err)
 	for _, text := range [][]byte{dumped, []byte(domain)} {
 		got, disks, err := open(t, text, "more", "passwd", "root")
-		want := `3 2048 [uefi q35 sata ne2k local 52:54:00:00:00:0a 52:54:00:00:00:02] [removable medium "/a.iso" is not imported]`
+		want := `3 2048 [uefi q35 sata ne2k local 52:54:00:00:00:0a 52:54:00:00:00:02] [removable medium "/a.iso" is not imported ` +
+			`version 7.2 of the machine type is not imported: the machine gets the newest]`
 		if got != want || !slices.Equal(disks, []string{"root", "passwd", "more"}) {
 			t.Errorf("%s, %q, %v", got, disks, err)
 		}
