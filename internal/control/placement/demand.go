@@ -209,9 +209,10 @@ func (l *Ledger) chooser(d *Demand) *chooser {
 func (t *chooser) free(c *candidate) (cpus uint32, memory uint64) {
 	cpus, memory = c.cpus, t.freeMemory(c)
 	if t.at == int(c.place) {
-		return cpus + t.Held.CPUs, memory + t.Held.MemoryOn(c.server)
+		held := t.Held.MemoryOn(c.server)
+		return cpus + t.Held.CPUs, min(memory+held, max(c.largest, held))
 	}
-	return cpus, memory
+	return cpus, min(memory, c.largest)
 }
 
 func (t *chooser) memoryNeeded(c *candidate) uint64 {

@@ -170,6 +170,8 @@ type candidate struct {
 	// These fields hold the server's free capacity.
 	cpus         uint32
 	memory, disk uint64
+	// largest is the most memory that one workload can get.
+	largest uint64
 	// pools replaces the memory field on a Xen server.
 	pools memoryPools
 	// incoming is the data still to be copied to the server's disks, in bytes.
@@ -250,6 +252,7 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 		c.server, c.zone = s, l.zones.number(s.GetZone())
 		c.kvm, c.networks, c.apps = s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM, record.HasCapability(s, record.CapNetworks), record.HasCapability(s, record.CapContainers)
 		c.xen, c.architecture = isXenServer(s), record.ServerArchitecture(s)
+		c.largest = largestWorkload(s)
 		p = partCompute | partStorage
 	}
 	c.runs, c.keeps = CanRunWorkloads(l.st, id), CanStoreData(l.st, id)

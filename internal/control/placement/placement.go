@@ -92,8 +92,17 @@ func Free(st *catalog.State, serverID string) *argonv1.Resources {
 func freeCompute(st *catalog.State, s *argonv1.Server, cpus uint32, memory uint64) (uint32, uint64) {
 	have := s.GetCapacity()
 	allocatable := have.GetMemoryBytes() - memoryReserve(have.GetMemoryBytes())
-	allocatable += allocatable / 100 * uint64(record.MemoryOvercommit(st.Cluster.GetSettings())-record.NoMemoryOvercommit)
+	if extra := record.MemoryOvercommit(st.Cluster.GetSettings()) - record.NoMemoryOvercommit; extra > 0 {
+		// Huge pages and Ceph's memory are always in use, and cannot be overcommitted.
+		allocatable += saturatingSub(allocatable, hugePageMemory(s), cephMemory(cephrecord.DeployedStore(st), s)) / 100 * uint64(extra)
+	}
 	return saturatingSub(have.GetCpus()*record.CPUOvercommit(st.Cluster.GetSettings()), cpus), saturatingSub(allocatable, memory)
+}
+
+// largestWorkload returns the most memory that one workload can get on a server. Overcommit does not raise it.
+func largestWorkload(s *argonv1.Server) uint64 {
+	total := s.GetCapacity().GetMemoryBytes()
+	return max(total-memoryReserve(total), s.GetCapacity().GetXenMemoryBytes())
 }
 
 // memoryReserve returns the part of a host's memory that is never allocated to workloads.

@@ -237,9 +237,19 @@ func TestPlace(t *testing.T) {
 			cluster: func(f fixture) *argonv1.Machine {
 				f.server("a", "").Capacity.MemoryBytes = 100 * gib
 				f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{MemoryOvercommitPercent: 150}}
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 200 * gib, Cpus: 1}}
+				f.machine("other", "a", 90*gib, 1)
+				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 90 * gib, Cpus: 1}}
 			},
-			err: "no server has 203 GiB of memory free (200 GiB plus overhead); the most is 147 GiB on server a",
+			err: "no server has 92 GiB of memory free (90 GiB plus overhead); the most is 55 GiB on server a",
+		},
+		{
+			name: "one machine cannot overcommit",
+			cluster: func(f fixture) *argonv1.Machine {
+				f.server("a", "").Capacity.MemoryBytes = 100 * gib
+				f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{MemoryOvercommitPercent: 150}}
+				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 120 * gib, Cpus: 1}}
+			},
+			err: "no server has 122 GiB of memory free (120 GiB plus overhead); the most is 98 GiB on server a",
 		},
 		{
 			name: "request exceeds the current allocation",

@@ -56,11 +56,12 @@ func HasFloppy(st *catalog.State, m *argonv1.Machine) bool {
 
 // FreeFor is like Free, but counts only the memory that the given workload can use.
 func FreeFor(st *catalog.State, serverID string, n Need) *argonv1.Resources {
-	free := Free(st, serverID)
-	if s := st.Servers.Get(serverID); isXenServer(s) {
+	free, s := Free(st, serverID), st.Servers.Get(serverID)
+	if isXenServer(s) {
 		pools := freePools(st, s)
 		free.MemoryBytes = *pools.of(n.Platform.UsesXen(s))
 	}
+	free.MemoryBytes = min(free.GetMemoryBytes(), largestWorkload(s))
 	return free
 }
 
