@@ -8,6 +8,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -60,6 +62,7 @@ is 0 only if no check fails.`,
 		if len(program) == 0 {
 			return errors.New("this argon binary lacks the burn-in's workload: build it with `make build`")
 		}
+		signal.Ignore(syscall.SIGPIPE) // An interruption also ends a program such as tee, and the cleanup must follow.
 		if err := b.createProject(ctx); err != nil {
 			return err
 		}
@@ -93,6 +96,7 @@ func (b *burnIn) run(ctx context.Context) {
 		return b.removeProject(ctx)
 	})
 	b.check(ctx, "", "consistency", b.checkInvariants)
+	b.report.Passed = ctx.Err() == nil && b.report.err() == nil
 }
 
 // skip is the error of a check that does not apply.
@@ -145,6 +149,11 @@ func (b *burnIn) setUp(ctx context.Context, _ *result) error {
 	}
 	if len(b.servers) == 0 {
 		return errors.New("no server can be tested")
+	}
+	for _, s := range b.servers {
+		if s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {
+			b.sess.Warn([]string{"server " + nameOf(s) + " emulates its machines, so the burn-in does not test KVM there"})
+		}
 	}
 	return b.createApp(ctx)
 }

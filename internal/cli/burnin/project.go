@@ -38,7 +38,9 @@ func (b *burnIn) createProject(ctx context.Context) error {
 // removeProject removes the project with all its contents. It removes users before the objects that they use.
 func (b *burnIn) removeProject(ctx context.Context) error {
 	res, err := b.api.Access.GetProject(ctx, &argonv1.GetProjectRequest{Name: project})
-	if err != nil {
+	if connect.CodeOf(err) == connect.CodeNotFound {
+		return nil
+	} else if err != nil {
 		return err
 	}
 	if res.GetProject().GetProject().GetSpec().GetDescription() != marker {

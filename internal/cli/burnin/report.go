@@ -18,6 +18,8 @@ type report struct {
 	Started time.Time  `json:"started"`
 	Servers []hardware `json:"servers"`
 	Results []result   `json:"results"`
+	// Passed is set if the run was complete and no check failed.
+	Passed bool `json:"passed"`
 }
 
 type hardware struct {
