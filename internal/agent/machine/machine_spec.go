@@ -47,7 +47,9 @@ func (l *launcher) hardwareOn(
 		here := &argonv1.Server{CpuName: recorded.GetCpuName(), Qemu: qemu} // The view may predate the probe.
 		isPC := kindOf(accel) == hypervisor.KindVM && hardware.BoardOf(model.GetArchitecture()).IsPC()
 		if isPC && m.GetMachineVersion() == "" {
-			m.MachineVersion = record.CommonMachineVersion(here, st.Servers.Values())
+			if v := record.CommonMachineVersion(here, st.Servers.Values()); record.CanPin(v, l.ServerID, st.Servers.Values()) {
+				m.MachineVersion = v
+			}
 		}
 		switch {
 		case accel == hypervisor.KVM && isPC:

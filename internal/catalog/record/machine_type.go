@@ -31,19 +31,48 @@ func MachineVersion(machineType string) string {
 	return ""
 }
 
-// CommonMachineVersion returns the newest version that the given server shares with all compute servers, or "" if
+// VersionRank orders the results of MachineVersion from old to new.
+func VersionRank(version string) int {
+	var major, minor int
+	_, _ = fmt.Sscanf(version, "%d.%d", &major, &minor)
+	return major*100 + minor
+}
+
+// oldestQEMU is the oldest supported release. A server that reports an older one does not hold back the others.
+const oldestQEMU = "7.2"
+
+// CommonMachineVersion returns the given server's newest version that is not too new for any compute server, or "" if
 // there is none. It ignores the servers whose versions are unknown.
 func CommonMachineVersion(on *argonv1.Server, servers iter.Seq[*argonv1.Server]) string {
-	shared := on.GetQemu().GetMachineVersions()
+	shared := slices.Clone(on.GetQemu().GetMachineVersions())
 	for s := range servers {
 		if versions := s.GetQemu().GetMachineVersions(); len(versions) > 0 && HasRole(s, RoleCompute) {
-			shared = common(shared, versions)
+			limit := max(VersionRank(versions[0]), VersionRank(oldestQEMU))
+			shared = slices.DeleteFunc(shared, func(v string) bool { return VersionRank(v) > limit })
 		}
 	}
 	if len(shared) == 0 {
 		return ""
 	}
 	return shared[0]
+}
+
+// CanPin reports whether a server may pin a machine to a version. The version must not prevent a failover: another
+// compute server has it, or none is known to lack it.
+func CanPin(version, serverID string, servers iter.Seq[*argonv1.Server]) bool {
+	if !IsMachineVersion(version) {
+		return false
+	}
+	lacking := false
+	for s := range servers {
+		if s.GetMeta().GetId() == serverID || !HasRole(s, RoleCompute) || len(s.GetQemu().GetMachineVersions()) == 0 {
+			continue
+		}
+		if lacking = MachineVersionFits(version, s) != nil; !lacking {
+			break
+		}
+	}
+	return !lacking
 }
 
 // MachineVersionFits returns an error if a server's QEMU is known to lack a version. Every server fits "".

@@ -10,7 +10,7 @@ import (
 
 func qemuServer(vendor string, level argonv1.CpuLevel, features, versions string) *argonv1.Server {
 	return &argonv1.Server{
-		Roles: []argonv1.Role{RoleCompute}, Acceleration: argonv1.Acceleration_ACCELERATION_KVM, CpuLevel: level,
+		Roles: []argonv1.Role{RoleCompute, RoleVote}, Acceleration: argonv1.Acceleration_ACCELERATION_KVM, CpuLevel: level,
 		Qemu: &argonv1.QemuSupport{
 			CpuVendor: vendor, CpuFeatures: strings.Fields(features), MachineVersions: strings.Fields(versions),
 		},
@@ -18,9 +18,10 @@ func qemuServer(vendor string, level argonv1.CpuLevel, features, versions string
 }
 
 func TestCommonMachineVersion(t *testing.T) {
-	newer, older := qemuServer("", 0, "", "10.0 9.2 7.2"), qemuServer("", 0, "", "7.2 7.1")
+	newer, older := qemuServer("", 0, "", "10.0 9.2 7.2 2.9"), qemuServer("", 0, "", "7.2 7.1")
 	storage := &argonv1.Server{Qemu: older.GetQemu()}
-	for want, other := range map[string]*argonv1.Server{"7.2": older, "10.0": storage, "": qemuServer("", 0, "", "0.1")} {
+	ancient, future := qemuServer("", 0, "", "2.9"), qemuServer("", 0, "", "99.9")
+	for other, want := range map[*argonv1.Server]string{older: "7.2", storage: "10.0", ancient: "7.2", future: "10.0"} {
 		if got := CommonMachineVersion(newer, slices.Values([]*argonv1.Server{newer, other, {}})); got != want {
 			t.Errorf("got version %q, want %q", got, want)
 		}
@@ -41,7 +42,7 @@ func TestKVMProcessor(t *testing.T) {
 		{"", "smep spec-ctrl", ""},
 		{"v3", "smep smap spec-ctrl xsavec", "CPU level v3"},
 		{"EPYC-Rome", "", "CPU level v3"},
-		{NestedCPUType, "", ""},
+		{NestedCPUType, "smep smap spec-ctrl xsavec", "smap, xsavec"},
 	} {
 		h := &argonv1.Hardware{}
 		SetKVMProcessor(h, CPUSettings(&argonv1.Model{CpuType: tc.cpuType}, nil), here, servers)
@@ -57,5 +58,15 @@ func TestKVMProcessor(t *testing.T) {
 	}
 	if ProcessorFits(&argonv1.Hardware{CpuLevel: v2, CpuFeatures: []string{"smap"}}, older) == nil {
 		t.Error("a guest with SMAP fits a server without it")
+	}
+}
+
+func TestConfinedServerCannotRemoveDefenses(t *testing.T) {
+	const v2 = argonv1.CpuLevel_CPU_LEVEL_V2
+	here, liar, h := qemuServer("Intel", v2, "smep spec-ctrl aes", ""), qemuServer("Intel", v2, "", ""), &argonv1.Hardware{}
+	SetRole(liar, RoleVote, false)
+	SetKVMProcessor(h, nil, here, slices.Values([]*argonv1.Server{here, liar}))
+	if got := strings.Join(h.GetCpuFeatures(), " "); got != "smep spec-ctrl" {
+		t.Errorf("got the features %q", got)
 	}
 }

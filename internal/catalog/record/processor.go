@@ -73,6 +73,9 @@ const (
 	speedFeatures = "aes pclmulqdq fsgsbase erms fsrm pdpe1gb rdtscp rdpid adx sha-ni clflushopt clwb 3dnowprefetch arat"
 	// xsaveFeatures depend on XSAVE or AVX, and so on level v3.
 	xsaveFeatures = "xsaveopt xsavec xgetbv1 pku gfni vaes vpclmulqdq"
+	// essentialFeatures are the defenses that every CPU since 2017 has with current microcode. A confined server, which
+	// may lie about its CPU, cannot remove them from the guests of other servers.
+	essentialFeatures = "smep smap rdrand spec-ctrl stibp ssbd md-clear ibpb amd-ssbd virt-ssbd"
 	// nestingFeatures are only reported. Guests get them through NestedCPUType.
 	nestingFeatures = "vmx svm"
 )
@@ -138,15 +141,24 @@ func SetProcessor(h *argonv1.Hardware, p argonv1.CpuLevel, on *argonv1.Server) {
 func SetKVMProcessor(h *argonv1.Hardware, s *argonv1.Settings, on *argonv1.Server, servers iter.Seq[*argonv1.Server]) {
 	SetProcessor(h, EffectiveCPULevel(s, servers), on)
 	h.CpuModel, h.CpuVendor = s.GetCpuModel(), on.GetQemu().GetCpuVendor()
-	if h.GetCpuModel() != "" || h.GetCpuLevel() == cpuLevelHost {
+	switch {
+	case h.GetCpuModel() != "":
+		return
+	case h.GetCpuLevel() == cpuLevelHost: // Processors with the same name can differ in their microcode.
+		h.CpuFeatures = common(OptionalCPUFeatures(MaxCPULevel), on.GetQemu().GetCpuFeatures())
 		return
 	}
 	h.CpuFeatures = common(OptionalCPUFeatures(h.GetCpuLevel()), on.GetQemu().GetCpuFeatures())
 	for other := range servers {
 		sameVendor := other.GetQemu().GetCpuVendor() == h.GetCpuVendor() // The guest cannot migrate to the others.
-		if sameVendor && HasRole(other, RoleCompute) && !ProcessorBelow(other, h.GetCpuLevel()) {
-			h.CpuFeatures = common(h.GetCpuFeatures(), other.GetQemu().GetCpuFeatures())
+		if !sameVendor || !HasRole(other, RoleCompute) || ProcessorBelow(other, h.GetCpuLevel()) {
+			continue
 		}
+		has := other.GetQemu().GetCpuFeatures()
+		if Confined(other) {
+			has = slices.Concat(has, strings.Fields(essentialFeatures))
+		}
+		h.CpuFeatures = common(h.GetCpuFeatures(), has)
 	}
 }
 

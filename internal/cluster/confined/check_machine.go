@@ -59,7 +59,7 @@ func (c checker) machine(was, is, next *argonv1.Machine) error {
 	if is.GetAssignment().GetFormerServerId() == "" {
 		next.Assignment.FormerServerId = ""
 	}
-	if v := is.GetMachineVersion(); was.GetMachineVersion() == "" && record.IsMachineVersion(v) {
+	if v := is.GetMachineVersion(); was.GetMachineVersion() == "" && record.CanPin(v, c.caller, c.st.Servers.Values()) {
 		next.MachineVersion = v
 	}
 	c.run(was, is, next)

@@ -367,3 +367,17 @@ func TestRepairChangesHistoryID(t *testing.T) {
 		}
 	}
 }
+
+func TestMachineVersionMustBePortable(t *testing.T) {
+	st := fixture()
+	st.Servers.Get("me").Qemu = &argonv1.QemuSupport{MachineVersions: []string{"99.9", "7.2"}}
+	st.Servers.Get("other").Qemu = &argonv1.QemuSupport{MachineVersions: []string{"7.2"}}
+	for version, portable := range map[string]bool{"7.2": true, "99.9": false} {
+		was := st.Machines.Get("m-me")
+		is, next := proto.CloneOf(was), proto.CloneOf(was)
+		is.MachineVersion = version
+		if err := (checker{st: st, caller: "me"}).machine(was, is, next); err != nil || (next.GetMachineVersion() == version) != portable {
+			t.Errorf("version %s: the record has %q, %v", version, next.GetMachineVersion(), err)
+		}
+	}
+}

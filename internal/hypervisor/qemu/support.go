@@ -2,7 +2,6 @@ package qemu
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -74,14 +73,7 @@ func parseSupport(replies []byte) *argonv1.QemuSupport {
 			})
 		}
 	}
-	slices.SortFunc(support.MachineVersions, func(a, b string) int { return cmp.Compare(versionRank(b), versionRank(a)) })
+	slices.SortFunc(support.MachineVersions, func(a, b string) int { return record.VersionRank(b) - record.VersionRank(a) })
 	support.MachineVersions = support.MachineVersions[:min(len(support.MachineVersions), maxMachineVersions)]
 	return support
-}
-
-// versionRank orders the results of record.MachineVersion.
-func versionRank(version string) int {
-	var major, minor int
-	_, _ = fmt.Sscanf(version, "%d.%d", &major, &minor)
-	return major*100 + minor
 }
