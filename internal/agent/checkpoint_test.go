@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 	device "github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
@@ -342,6 +343,9 @@ func TestSuspendAndResume(t *testing.T) {
 			t.Fatal(err)
 		}
 		m = w.waitRunning(m.GetAssignment().GetEpoch())
+		if m.GetStatus().GetMachineType() == "" {
+			t.Error("the status of the resumed machine lacks the machine type")
+		}
 		if got := w.guestMemory(); got != "there" || w.guests() != 1 {
 			t.Errorf("guest memory is %q; %d guests running", got, w.guests())
 		}
@@ -451,4 +455,18 @@ func overwrite(t *testing.T, dev *volumetest.MemDevice) {
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
+}
+
+func TestCrashBeforeSuspend(t *testing.T) {
+	w := newTestCluster(t, "a")
+	w.create(1, "a")
+	w.waitRunning(0)
+	w.hosts["a"].crash()
+	w.hosts["a"].guest().Set(hypervisor.Status{State: hypervisor.Crashed, Reason: hypervisor.ByWatchdog})
+	id := w.checkpoint(forSuspend)
+	w.hosts["a"].start()
+	w.until("restarted", func(st *catalog.State) bool {
+		return st.Checkpoints.Get(id).GetState() == cpFailed && st.Machines.Get("m").GetStatus().GetStarts() == 2
+	})
+	w.awaitMachineEvent("machine-crashed")
 }

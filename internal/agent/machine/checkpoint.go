@@ -1,6 +1,8 @@
 package machine
 
 import (
+	"slices"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -31,10 +33,12 @@ const (
 	take
 	// abandon fails a checkpoint that an earlier run of the daemon started.
 	abandon
+	// decline fails a suspend whose guest has ended. The machine then handles the end as usual.
+	decline
 )
 
 func (s checkpointStep) String() string {
-	return [...]string{"none", "take", "abandon"}[s]
+	return [...]string{"none", "take", "abandon", "decline"}[s]
 }
 
 // nextForCheckpoint returns the next step for a checkpoint. The begun parameter is true if the
@@ -45,8 +49,11 @@ func nextForCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, serverID strin
 		return take
 	case c.GetState() == cpTaking && c.GetServerId() == serverID:
 		return abandon
-	case c.GetState() == cpRequested && allowed && reconcile.AssignedTo(m, serverID) && canBeSaved(c, m, seen):
+	case c.GetState() != cpRequested || !allowed || !reconcile.AssignedTo(m, serverID):
+	case canBeSaved(c, m, seen):
 		return take
+	case record.ForSuspend(c) && !slices.ContainsFunc(seen.guests, func(g guestSeen) bool { return !g.exited }):
+		return decline
 	}
 	return noCheckpointStep
 }

@@ -63,6 +63,13 @@ func (p *Pass) planCheckpoint(c *argonv1.Checkpoint) {
 			g = local.guests[m.GetAssignment().GetEpoch()]
 		}
 		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.takeCheckpoint(ctx, c, m, g) }
+	case decline:
+		j.Run = func(ctx context.Context) error {
+			if _, err := rc.checkpoints.beginCheckpoint(ctx, c, m); err != nil {
+				return err
+			}
+			return rc.checkpoints.failCheckpoint(ctx, c, errors.New("the guest no longer runs"))
+		}
 	case abandon:
 		j.Run = func(ctx context.Context) error {
 			return rc.checkpoints.failCheckpoint(ctx, c, errors.New("the server's daemon exited before the checkpoint completed"))

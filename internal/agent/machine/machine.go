@@ -234,6 +234,8 @@ func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksS
 	current := reconcile.AssignedTo(m, serverID) && m.GetAssignment().GetEpoch() == g.epoch
 	awaited := isMigrationTarget(m, serverID, g) && disks.endReason == ""
 	switch {
+	case g.exited && current && record.ToSuspend(m) && m.GetRun().GetResume() == nil:
+		return noMachineStep // The suspend is about to fail. Only then does the exit count as a crash.
 	case g.exited:
 		return reap
 	case !g.adopted:

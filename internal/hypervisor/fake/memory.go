@@ -65,7 +65,10 @@ func (g *Guest) Pause(context.Context) error {
 }
 
 // Platform implements hypervisor.Guest.
-func (g *Guest) Platform(context.Context) (hypervisor.Platform, error) {
+func (g *Guest) Platform(ctx context.Context) (hypervisor.Platform, error) {
+	if err := ctx.Err(); err != nil {
+		return hypervisor.Platform{}, err
+	}
 	return hypervisor.Platform{Machine: g.kind, Version: "1"}, nil
 }
 

@@ -9,7 +9,8 @@ import (
 
 func TestCrashIsNoticed(t *testing.T) {
 	for reason, code := range map[hypervisor.PauseReason][]byte{
-		hypervisor.ByPanic: {0xba, 0x05, 0x05, 0xb0, 0x01, 0xee}, // Write PVPANIC_PANICKED to port 0x505.
+		hypervisor.ByPanic:       {0xba, 0x05, 0x05, 0xb0, 0x01, 0xee},             // Write PVPANIC_PANICKED to port 0x505.
+		"flood of device events": {0xba, 0x05, 0x05, 0xb0, 0x02, 0xee, 0xeb, 0xfd}, // Keep writing PVPANIC_CRASH_LOADED.
 		hypervisor.ByWatchdog: {
 			0xba, 0xf8, 0x0c, 0x66, 0xb8, 0x60, 0x11, 0x00, 0x80, 0x66, 0xef, // Select register 0x60 of 00:02.1.
 			0xb2, 0xfc, 0xb8, 0x07, 0x00, 0xef, // Count at 1 MHz, without an interrupt.
@@ -35,6 +36,10 @@ func TestCrashIsNoticed(t *testing.T) {
 				})
 				if want := (hypervisor.Status{State: hypervisor.Crashed, Reason: reason}); got != want {
 					t.Errorf("got %+v, %v; want %+v", got, err, want)
+				}
+				_ = g.Resume(ctx) // QEMU refuses this after some crashes.
+				if now, err := g.Status(ctx); now != got {
+					t.Errorf("after an attempt to resume: got %+v, %v; want %+v", now, err, got)
 				}
 			})
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"strings"
 
@@ -15,6 +16,7 @@ import (
 // guest implements hypervisor.Guest for one QEMU process. Its fields never change. Mutable state
 // lives in the components that the fields point to, and each component has its own lock.
 type guest struct {
+	log     *slog.Logger
 	id, dir string
 	pid     int
 	runner  proc.Runner
@@ -40,7 +42,7 @@ func (h *Hypervisor) newGuest(mon *monitor) *guest {
 	mg := &migrator{monitor: mon, run: run, spawn: h.spawn}
 	return &guest{
 		id: mon.id, dir: mon.dir, pid: mon.pid, done: mon.done,
-		runner: o.Runner, noOutbound: o.NoOutbound, screen: make(chan struct{}, 1),
+		log: o.Log, runner: o.Runner, noOutbound: o.NoOutbound, screen: make(chan struct{}, 1),
 		monitor: mon, run: run, migrator: mg,
 		console: serial.New(mon.dir, func(ctx context.Context, path string) (net.Conn, error) { return dial(ctx, path, mon.pid) }, o.Log),
 		agent:   &guestAgent{monitor: mon, busy: make(chan struct{}, 1)},
@@ -71,6 +73,11 @@ func (g *guest) Reset(ctx context.Context) error { return g.monitor.execute(ctx,
 
 // Kill implements hypervisor.Guest.
 func (g *guest) Kill(ctx context.Context) error {
+	// After an internal error, the output has KVM's registers. It is about to be deleted with the guest's directory.
+	if output, _ := readUntrusted(qemuLogPath(g.dir)); g.monitor.crash.Load() != nil && len(output) > 0 {
+		const maxBytes = 4096
+		g.log.Warn("output of QEMU before the guest crashed", "guest", g.id, "output", string(output[max(0, len(output)-maxBytes):]))
+	}
 	if err := g.runner.Kill(ctx, g.id); err != nil {
 		return fmt.Errorf("guest %s: %w", g.id, err)
 	}

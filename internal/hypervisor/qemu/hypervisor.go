@@ -16,11 +16,12 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
-	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 )
 
@@ -252,19 +253,19 @@ func (h *Hypervisor) List(ctx context.Context) ([]string, error) {
 
 // attach connects to a guest that is running or starting.
 func (h *Hypervisor) attach(ctx context.Context, id string, pid int) (*guest, error) {
-	dir := h.opts.Dir(id)
 	done := h.opts.Runner.Done(id)
-	changed := make(chan struct{}, 1)
-	var client *qmp.Client
+	mon := &monitor{
+		id: id, dir: h.opts.Dir(id), pid: pid, done: done, dialling: make(chan struct{}, 1), changed: make(chan struct{}, 1),
+		events: rate.NewLimiter(maxEventsPerSecond, maxEventBurst),
+	}
 	// A QEMU process that was stopped by a signal does not respond, so connecting to its monitor is
 	// deferred until the process continues. Until then, the guest's status is Halted.
 	if !isStopped(pid) {
 		var err error
-		if client, err = dialMonitor(ctx, dir, pid, done, notifyOnChange(changed)); err != nil {
+		if mon.qmp, err = mon.dial(ctx); err != nil {
 			return nil, err
 		}
 	}
-	mon := &monitor{id: id, dir: dir, pid: pid, done: done, qmp: client, dialling: make(chan struct{}, 1), changed: changed}
 	g := h.newGuest(mon)
 	h.spawn(func(ctx context.Context) { g.console.Run(ctx, done) })
 	h.spawn(func(ctx context.Context) {

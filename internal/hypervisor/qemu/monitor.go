@@ -2,13 +2,18 @@ package qemu
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
+	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
@@ -23,6 +28,11 @@ type monitor struct {
 	dialling chan struct{}
 	// changed is signaled when the migration status changes or a device is removed.
 	changed chan struct{}
+	// events limits the rate of QEMU's events.
+	events *rate.Limiter
+	// crash is set once the guest is known to have crashed. QEMU's run state is not enough, because a
+	// checkpoint that resumes the guest would reset it, and a watchdog expires only once.
+	crash atomic.Pointer[hypervisor.PauseReason]
 
 	mu   sync.Mutex
 	qmp  *qmp.Client // nil if not connected
@@ -94,7 +104,7 @@ func (mon *monitor) client(ctx context.Context) (*qmp.Client, error) {
 	if client, err := mon.connected(); client != nil || err != nil {
 		return client, err // another caller reconnected
 	}
-	client, err := dialMonitor(ctx, mon.dir, mon.pid, mon.done, notifyOnChange(mon.changed))
+	client, err := mon.dial(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -131,18 +141,18 @@ func (mon *monitor) connected() (*qmp.Client, error) {
 // dialInterval is the retry interval for connecting to a socket that QEMU has yet to create.
 const dialInterval = 10 * time.Millisecond
 
-// dialMonitor connects to the QMP socket, retrying until QEMU is listening.
-func dialMonitor(ctx context.Context, dir string, pid int, done <-chan struct{}, onEvent func(qmp.Event)) (*qmp.Client, error) {
+// dial connects to the QMP socket, retrying until QEMU is listening.
+func (mon *monitor) dial(ctx context.Context) (*qmp.Client, error) {
 	for {
-		conn, err := dial(ctx, monitorSocket(dir), pid)
+		conn, err := dial(ctx, monitorSocket(mon.dir), mon.pid)
 		if err == nil {
 			var client *qmp.Client
-			if client, err = qmp.New(ctx, conn, onEvent); err == nil {
+			if client, err = qmp.New(ctx, conn, mon.onEvent); err == nil {
 				return client, nil
 			}
 		}
 		select {
-		case <-done:
+		case <-mon.done:
 			return nil, errors.New("guest process exited")
 		case <-ctx.Done():
 			return nil, fmt.Errorf("wait for QEMU monitor: %w", err)
@@ -185,17 +195,34 @@ func (mon *monitor) awaitChange(ctx context.Context) error {
 	return nil
 }
 
-// notifyOnChange returns a QMP event handler that signals the channel on each change event.
-func notifyOnChange(changed chan<- struct{}) func(qmp.Event) {
-	return func(e qmp.Event) {
-		if !isChangeEvent(e) {
-			return
-		}
-		select {
-		case changed <- struct{}{}:
-		default:
-		}
+// A guest can cause some events at will, and QEMU does not throttle all of them. Each costs the daemon CPU time, so a
+// guest that exceeds these limits counts as crashed.
+const maxEventsPerSecond, maxEventBurst = 200, 10_000
+
+// onEvent handles an event from QEMU.
+func (mon *monitor) onEvent(e qmp.Event) {
+	if reason := crashReason(e); reason != "" {
+		mon.crash.CompareAndSwap(nil, &reason)
+	} else if !mon.events.Allow() {
+		mon.crash.CompareAndSwap(nil, new(hypervisor.PauseReason("flood of device events")))
 	}
+	if !isChangeEvent(e) {
+		return
+	}
+	select {
+	case mon.changed <- struct{}{}:
+	default:
+	}
+}
+
+// crashReason returns the reason if e reports that QEMU has paused a crashed guest, and otherwise "".
+func crashReason(e qmp.Event) hypervisor.PauseReason {
+	reason := map[string]hypervisor.PauseReason{"WATCHDOG": hypervisor.ByWatchdog, "GUEST_PANICKED": hypervisor.ByPanic}[e.Name]
+	var data struct{ Action string }
+	if reason == "" || json.Unmarshal(e.Data, &data) != nil || data.Action != "pause" {
+		return ""
+	}
+	return reason
 }
 
 // isChangeEvent reports whether e is an event that migration or hotplug code waits for.

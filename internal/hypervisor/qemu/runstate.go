@@ -67,10 +67,14 @@ func (r *runControl) status(ctx context.Context) (hypervisor.Status, error) {
 	if err := r.monitor.execute(ctx, "query-status", &answer); err != nil {
 		return hypervisor.Status{}, err
 	}
+	if crash := r.monitor.crash.Load(); crash != nil && (answer.Status == "running" || answer.Status == "paused") {
+		return hypervisor.Status{State: hypervisor.Crashed, Reason: *crash}, nil
+	}
 	if state, ok := runStates[answer.Status]; ok {
 		return hypervisor.Status{State: state}, nil
 	}
 	if reason, ok := crashReasons[answer.Status]; ok {
+		r.monitor.crash.CompareAndSwap(nil, &reason)
 		return hypervisor.Status{State: hypervisor.Crashed, Reason: reason}, nil
 	}
 	reason, ok := pauseReasons[answer.Status]
