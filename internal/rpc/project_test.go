@@ -308,6 +308,21 @@ func TestAppRecordsRequiredGrants(t *testing.T) {
 	}
 }
 
+func TestMachineCannotStartWithWithdrawnGrant(t *testing.T) {
+	w := newTenants(t)
+	editor, admin := w.member("editor", authz.Editor, "shop"), w.root.in("shop")
+	const grants, port = `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"%s]}}`, `, "ports": [{"clusterPort": %d, "guestPort": 1}]`
+	w.root.ok("SetProject", grants, `, "HOST_ACCESS_LOW_PORTS"`)
+	editor.ok("CreateMachine", newMachine, "own", fmt.Sprintf(port, 443))
+	admin.ok("CreateMachine", newMachine, "given", fmt.Sprintf(port, 444))
+	w.root.ok("SetProject", grants, "")
+	editor.ok("StopMachine", `{"name": "own"}`)
+	editor.ok("StopMachine", `{"name": "given"}`)
+	editor.fails("port 443", "StartMachine", `{"name": "own"}`)
+	editor.ok("StartMachine", `{"name": "given"}`)
+	admin.ok("StartMachine", `{"name": "own"}`)
+}
+
 func TestAppWithoutInstancesKeepsBridgedAddress(t *testing.T) {
 	w := newTenants(t)
 	w.changeServer("A", func(s *argonv1.Server) { s.Bridges = []string{"br0"} })

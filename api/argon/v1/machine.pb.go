@@ -1302,6 +1302,9 @@ type Machine struct {
 	// The version of QEMU's PC machine type, such as "10.0". It is pinned at the first start, to the newest version
 	// that all servers support, so that upgrades of QEMU do not change the guest's hardware.
 	MachineVersion string `protobuf:"bytes,11,opt,name=machine_version,json=machineVersion,proto3" json:"machine_version,omitempty"`
+	// The project's grants that were needed to admit the spec. While one of them is withdrawn, only a cluster admin
+	// can start the machine. Host access that a cluster admin added is not listed.
+	RequiredGrants []HostAccess `protobuf:"varint,12,rep,packed,name=required_grants,json=requiredGrants,proto3,enum=argon.v1.HostAccess" json:"required_grants,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1411,6 +1414,13 @@ func (x *Machine) GetMachineVersion() string {
 		return x.MachineVersion
 	}
 	return ""
+}
+
+func (x *Machine) GetRequiredGrants() []HostAccess {
+	if x != nil {
+		return x.RequiredGrants
+	}
+	return nil
 }
 
 // InstanceOf identifies an instance of an app.
@@ -5272,7 +5282,7 @@ var File_argon_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x03\n" +
+	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x94\x04\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12&\n" +
@@ -5292,7 +5302,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\voriginal_id\x18\n" +
 	" \x01(\tR\n" +
 	"originalId\x12'\n" +
-	"\x0fmachine_version\x18\v \x01(\tR\x0emachineVersion\"\x87\x03\n" +
+	"\x0fmachine_version\x18\v \x01(\tR\x0emachineVersion\x12=\n" +
+	"\x0frequired_grants\x18\f \x03(\x0e2\x14.argon.v1.HostAccessR\x0erequiredGrants\"\x87\x03\n" +
 	"\n" +
 	"InstanceOf\x12\x15\n" +
 	"\x06app_id\x18\x01 \x01(\tR\x05appId\x12\x10\n" +
@@ -5880,12 +5891,13 @@ var file_argon_v1_machine_proto_goTypes = []any{
 	nil,                           // 59: argon.v1.MachineSpec.ServerLabelsEntry
 	nil,                           // 60: argon.v1.Container.SysctlsEntry
 	(*Meta)(nil),                  // 61: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 62: google.protobuf.Timestamp
-	(Acceleration)(0),             // 63: argon.v1.Acceleration
-	(*durationpb.Duration)(nil),   // 64: google.protobuf.Duration
-	(Architecture)(0),             // 65: argon.v1.Architecture
-	(*HostDevice)(nil),            // 66: argon.v1.HostDevice
-	(CpuLevel)(0),                 // 67: argon.v1.CpuLevel
+	(HostAccess)(0),               // 62: argon.v1.HostAccess
+	(*timestamppb.Timestamp)(nil), // 63: google.protobuf.Timestamp
+	(Acceleration)(0),             // 64: argon.v1.Acceleration
+	(*durationpb.Duration)(nil),   // 65: google.protobuf.Duration
+	(Architecture)(0),             // 66: argon.v1.Architecture
+	(*HostDevice)(nil),            // 67: argon.v1.HostDevice
+	(CpuLevel)(0),                 // 68: argon.v1.CpuLevel
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
 	61, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
@@ -5895,98 +5907,99 @@ var file_argon_v1_machine_proto_depIdxs = []int32{
 	54, // 4: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
 	24, // 5: argon.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
 	0,  // 6: argon.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
-	25, // 7: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
-	62, // 8: argon.v1.InstanceOf.withdrawn:type_name -> google.protobuf.Timestamp
-	62, // 9: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
-	43, // 10: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
-	42, // 11: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	63, // 12: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
-	18, // 13: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
-	41, // 14: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	44, // 15: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
-	19, // 16: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
-	64, // 17: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
-	64, // 18: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
-	33, // 19: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
-	17, // 20: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
-	16, // 21: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
-	32, // 22: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
-	28, // 23: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
-	27, // 24: argon.v1.MachineSpec.direct_boot:type_name -> argon.v1.DirectBoot
-	64, // 25: argon.v1.MachineSpec.start_delay:type_name -> google.protobuf.Duration
-	59, // 26: argon.v1.MachineSpec.server_labels:type_name -> argon.v1.MachineSpec.ServerLabelsEntry
-	31, // 27: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
-	10, // 28: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
-	11, // 29: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
-	12, // 30: argon.v1.Model.nic:type_name -> argon.v1.NicModel
-	13, // 31: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
-	14, // 32: argon.v1.Model.clock:type_name -> argon.v1.Clock
-	15, // 33: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
-	5,  // 34: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
-	6,  // 35: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
-	7,  // 36: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
-	8,  // 37: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
-	9,  // 38: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
-	65, // 39: argon.v1.Model.architecture:type_name -> argon.v1.Architecture
-	3,  // 40: argon.v1.Model.hypervisor:type_name -> argon.v1.Hypervisor
-	4,  // 41: argon.v1.Model.xen_mode:type_name -> argon.v1.XenMode
-	1,  // 42: argon.v1.Model.watchdog:type_name -> argon.v1.Watchdog
-	2,  // 43: argon.v1.Model.hyper_v:type_name -> argon.v1.HyperV
-	39, // 44: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	40, // 45: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
-	38, // 46: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
-	30, // 47: argon.v1.Container.export:type_name -> argon.v1.ShareExport
-	29, // 48: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
-	34, // 49: argon.v1.Container.tmpfs:type_name -> argon.v1.TmpfsMount
-	35, // 50: argon.v1.Container.ulimits:type_name -> argon.v1.Ulimit
-	60, // 51: argon.v1.Container.sysctls:type_name -> argon.v1.Container.SysctlsEntry
-	36, // 52: argon.v1.Container.devices:type_name -> argon.v1.ContainerDevice
-	37, // 53: argon.v1.Container.extra_hosts:type_name -> argon.v1.HostEntry
-	64, // 54: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	64, // 55: argon.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
-	64, // 56: argon.v1.HealthCheck.start_period:type_name -> google.protobuf.Duration
-	64, // 57: argon.v1.HealthCheck.start_interval:type_name -> google.protobuf.Duration
-	20, // 58: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
-	46, // 59: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	15, // 60: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
-	50, // 61: argon.v1.Assignment.move:type_name -> argon.v1.Move
-	51, // 62: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
-	53, // 63: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	48, // 64: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
-	62, // 65: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
-	66, // 66: argon.v1.Assignment.devices:type_name -> argon.v1.HostDevice
-	49, // 67: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	49, // 68: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	67, // 69: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
-	15, // 70: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	63, // 71: argon.v1.Hardware.acceleration:type_name -> argon.v1.Acceleration
-	62, // 72: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
-	21, // 73: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	62, // 74: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	62, // 75: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	52, // 76: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	64, // 77: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	62, // 78: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	62, // 79: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	52, // 80: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	64, // 81: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	62, // 82: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	62, // 83: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	62, // 84: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	22, // 85: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	62, // 86: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	63, // 87: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	58, // 88: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	57, // 89: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	56, // 90: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
-	55, // 91: argon.v1.MachineStatus.prepared_image:type_name -> argon.v1.PreparedImage
-	22, // 92: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
-	62, // 93: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
-	94, // [94:94] is the sub-list for method output_type
-	94, // [94:94] is the sub-list for method input_type
-	94, // [94:94] is the sub-list for extension type_name
-	94, // [94:94] is the sub-list for extension extendee
-	0,  // [0:94] is the sub-list for field type_name
+	62, // 7: argon.v1.Machine.required_grants:type_name -> argon.v1.HostAccess
+	25, // 8: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
+	63, // 9: argon.v1.InstanceOf.withdrawn:type_name -> google.protobuf.Timestamp
+	63, // 10: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
+	43, // 11: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
+	42, // 12: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
+	64, // 13: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	18, // 14: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
+	41, // 15: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
+	44, // 16: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
+	19, // 17: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
+	65, // 18: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
+	65, // 19: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	33, // 20: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
+	17, // 21: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
+	16, // 22: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
+	32, // 23: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
+	28, // 24: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
+	27, // 25: argon.v1.MachineSpec.direct_boot:type_name -> argon.v1.DirectBoot
+	65, // 26: argon.v1.MachineSpec.start_delay:type_name -> google.protobuf.Duration
+	59, // 27: argon.v1.MachineSpec.server_labels:type_name -> argon.v1.MachineSpec.ServerLabelsEntry
+	31, // 28: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
+	10, // 29: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
+	11, // 30: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
+	12, // 31: argon.v1.Model.nic:type_name -> argon.v1.NicModel
+	13, // 32: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
+	14, // 33: argon.v1.Model.clock:type_name -> argon.v1.Clock
+	15, // 34: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
+	5,  // 35: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
+	6,  // 36: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
+	7,  // 37: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
+	8,  // 38: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
+	9,  // 39: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
+	66, // 40: argon.v1.Model.architecture:type_name -> argon.v1.Architecture
+	3,  // 41: argon.v1.Model.hypervisor:type_name -> argon.v1.Hypervisor
+	4,  // 42: argon.v1.Model.xen_mode:type_name -> argon.v1.XenMode
+	1,  // 43: argon.v1.Model.watchdog:type_name -> argon.v1.Watchdog
+	2,  // 44: argon.v1.Model.hyper_v:type_name -> argon.v1.HyperV
+	39, // 45: argon.v1.Container.mounts:type_name -> argon.v1.Mount
+	40, // 46: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
+	38, // 47: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
+	30, // 48: argon.v1.Container.export:type_name -> argon.v1.ShareExport
+	29, // 49: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
+	34, // 50: argon.v1.Container.tmpfs:type_name -> argon.v1.TmpfsMount
+	35, // 51: argon.v1.Container.ulimits:type_name -> argon.v1.Ulimit
+	60, // 52: argon.v1.Container.sysctls:type_name -> argon.v1.Container.SysctlsEntry
+	36, // 53: argon.v1.Container.devices:type_name -> argon.v1.ContainerDevice
+	37, // 54: argon.v1.Container.extra_hosts:type_name -> argon.v1.HostEntry
+	65, // 55: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	65, // 56: argon.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	65, // 57: argon.v1.HealthCheck.start_period:type_name -> google.protobuf.Duration
+	65, // 58: argon.v1.HealthCheck.start_interval:type_name -> google.protobuf.Duration
+	20, // 59: argon.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
+	46, // 60: argon.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	15, // 61: argon.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	50, // 62: argon.v1.Assignment.move:type_name -> argon.v1.Move
+	51, // 63: argon.v1.Assignment.migration:type_name -> argon.v1.Migration
+	53, // 64: argon.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	48, // 65: argon.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
+	63, // 66: argon.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	67, // 67: argon.v1.Assignment.devices:type_name -> argon.v1.HostDevice
+	49, // 68: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	49, // 69: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	68, // 70: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
+	15, // 71: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	64, // 72: argon.v1.Hardware.acceleration:type_name -> argon.v1.Acceleration
+	63, // 73: argon.v1.Move.since:type_name -> google.protobuf.Timestamp
+	21, // 74: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	63, // 75: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	63, // 76: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	52, // 77: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	65, // 78: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	63, // 79: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	63, // 80: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	52, // 81: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	65, // 82: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	63, // 83: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	63, // 84: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	63, // 85: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	22, // 86: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	63, // 87: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	64, // 88: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	58, // 89: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	57, // 90: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	56, // 91: argon.v1.MachineStatus.before_loss:type_name -> argon.v1.ReportedState
+	55, // 92: argon.v1.MachineStatus.prepared_image:type_name -> argon.v1.PreparedImage
+	22, // 93: argon.v1.ReportedState.state:type_name -> argon.v1.MachineState
+	63, // 94: argon.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
+	95, // [95:95] is the sub-list for method output_type
+	95, // [95:95] is the sub-list for method input_type
+	95, // [95:95] is the sub-list for extension type_name
+	95, // [95:95] is the sub-list for extension extendee
+	0,  // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -5994,6 +6007,7 @@ func file_argon_v1_machine_proto_init() {
 	if File_argon_v1_machine_proto != nil {
 		return
 	}
+	file_argon_v1_access_proto_init()
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_server_proto_init()
 	file_argon_v1_machine_proto_msgTypes[15].OneofWrappers = []any{}

@@ -266,7 +266,7 @@ func (p *plan) machine(st *catalog.State) (err error) {
 	} else {
 		m.Spec.SystemUuid = ""
 	}
-	m.MachineVersion = saved.GetMachineVersion()
+	m.MachineVersion, m.RequiredGrants = saved.GetMachineVersion(), saved.GetRequiredGrants()
 	m.Run = &argonv1.MachineRun{Desired: desiredStopped, GenerationId: catalog.NewGeneration()}
 	m.Status.State, m.Status.Since = argonv1.MachineState_MACHINE_STATE_STOPPED, timestamppb.New(p.Now())
 	if (record.ToRun(saved) || p.options.GetLive() && p.spec.GetType() == record.JobRestore) && !p.options.GetStopped() && !m.GetSpec().GetTemplate() {

@@ -29,11 +29,17 @@ func restrict(r catalog.Record) {
 	}
 }
 
-// recordGrants updates the required grants of an app whose spec changes.
+// recordGrants updates the required grants of a machine or an app whose spec changes.
 func recordGrants(st *catalog.State, r catalog.Record, admin bool) {
-	g, ok := r.(*argonv1.App)
-	if old := st.Apps.Get(g.GetMeta().GetId()); ok && !proto.Equal(old.GetSpec(), g.GetSpec()) {
-		g.RequiredGrants = tenancy.RequiredGrants(st, old, g, admin)
+	switch r := r.(type) {
+	case *argonv1.Machine:
+		if old := st.Machines.Get(r.GetMeta().GetId()); !proto.Equal(old.GetSpec(), r.GetSpec()) {
+			r.RequiredGrants = tenancy.RequiredGrants(st, old, r, admin)
+		}
+	case *argonv1.App:
+		if old := st.Apps.Get(r.GetMeta().GetId()); !proto.Equal(old.GetSpec(), r.GetSpec()) {
+			r.RequiredGrants = tenancy.RequiredGrants(st, old, r, admin)
+		}
 	}
 }
 
@@ -209,11 +215,17 @@ func checkHostAccess(st *catalog.State, project *argonv1.Project, w catalog.Writ
 	return checkGrants(st, project, is, w)
 }
 
-// checkGrants rejects a write that adds the use of a host feature for which the project has no grant.
+// checkGrants rejects a write that adds the use of a host feature for which the project has no grant, or that starts
+// a machine whose grant has been withdrawn.
 func checkGrants(st *catalog.State, project *argonv1.Project, is Resource, w catalog.Write) error {
 	had := tenancy.NeedsOf(st, w.Old)
+	var required []argonv1.HostAccess
+	if m, ok := w.New.(*argonv1.Machine); ok && record.ToRun(m) && !record.ToRun(w.Old.(*argonv1.Machine)) {
+		required = m.GetRequiredGrants()
+	}
 	for _, need := range tenancy.NeedsOf(st, w.New) {
-		if !slices.Contains(had, need) && !record.HasHostAccess(project, need.Feature) {
+		needsGrant := !slices.Contains(had, need) || slices.Contains(required, need.Feature)
+		if needsGrant && !record.HasHostAccess(project, need.Feature) {
 			return errNotGranted(is, need, project)
 		}
 	}

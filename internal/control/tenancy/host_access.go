@@ -182,9 +182,15 @@ func MarkMessages(v *argonv1.Volume) {
 	v.Meta.Labels = labels
 }
 
-// RequiredGrants returns App.required_grants for a change from old, which may be nil, to g. The host
+// Grantee is a machine or an app.
+type Grantee interface {
+	catalog.Record
+	GetRequiredGrants() []argonv1.HostAccess
+}
+
+// RequiredGrants returns the field required_grants for a change from old, which may be nil, to g. The host
 // access that a cluster admin adds requires no grant.
-func RequiredGrants(st *catalog.State, old, g *argonv1.App, admin bool) (grants []argonv1.HostAccess) {
+func RequiredGrants[T Grantee](st *catalog.State, old, g T, admin bool) (grants []argonv1.HostAccess) {
 	had, inherited := NeedsOf(st, old), slices.Concat(old.GetRequiredGrants(), g.GetRequiredGrants())
 	for _, need := range NeedsOf(st, g) {
 		if slices.Contains(inherited, need.Feature) || !admin && !slices.Contains(had, need) {
