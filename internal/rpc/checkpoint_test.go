@@ -425,3 +425,15 @@ func TestGenerationIDs(t *testing.T) {
 		})
 	}
 }
+
+func TestResumeRestoresLimitsAndUUID(t *testing.T) {
+	w := checkpointed(t)
+	w.machine(func(m *argonv1.Machine) {
+		m.Spec.MaxCpus, m.Spec.SystemUuid = 7, "8c5f7c1e-3b52-4d0a-9f11-0123456789ab"
+	})
+	w.must(w.resumeFrom("then", ""))
+	m, err := w.store.Machines.ByName(t.Context(), "web")
+	if s := m.GetSpec(); err != nil || s.GetMaxCpus() != 0 || s.GetSystemUuid() != "" {
+		t.Errorf("got the spec %v, %v; want that of the checkpoint", s, err)
+	}
+}

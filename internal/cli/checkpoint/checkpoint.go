@@ -131,7 +131,7 @@ var checkpointDetails = []output.Column[*argonv1.CheckpointView]{
 		return output.Plain(output.Bytes(v.GetCheckpoint().GetMemoryBytes()))
 	}},
 	{Name: "cpus", Value: func(v *argonv1.CheckpointView) output.Cell {
-		return output.Number(v.GetCheckpoint().GetMachine().GetSpec().GetCpus())
+		return output.Number(record.AsStarted(v.GetCheckpoint().GetMachine()).GetSpec().GetCpus())
 	}},
 	{Name: "platform", Value: func(v *argonv1.CheckpointView) output.Cell {
 		p := v.GetCheckpoint().GetPlatform()

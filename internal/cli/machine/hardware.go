@@ -66,12 +66,12 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVar(&h.profile, "hardware", "", "virtual hardware `PROFILE`; see `argon machine profile ls` (default: virtio)")
 	flags.StringVar(&h.cpuType, "cpu-type", "",
-		"vCPU `TYPE`, which requires KVM: v1 to v4, host, host-nested or a named model (default: the cluster's)")
+		"vCPU `TYPE`, which requires KVM: v1 to v4, host, host-nested or a named model (default, or if empty: the cluster's)")
 	completion.Words(cmd, "cpu-type", record.CPUTypes()...)
 	flags.StringVar(&h.uuid, "system-uuid", "", "SMBIOS system `UUID` (default: derived from the machine's ID)")
 	for i := range h.overrides {
 		one := &h.overrides[i]
-		flags.StringVar(&one.value, one.flag, "", one.usage+": "+strings.Join(one.known, ", ")+" (default: set by the --hardware profile)")
+		flags.StringVar(&one.value, one.flag, "", one.usage+": "+strings.Join(one.known, ", ")+" (default: follows from --hardware)")
 		completion.Words(cmd, one.flag, one.known...)
 	}
 	var names []string

@@ -22,6 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/snapshot"
 	"github.com/argon-cluster/argon/internal/cli/workload"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 // NewCommand returns the "argon machine" command.
@@ -168,7 +169,14 @@ var Details = []output.Column[*argonv1.MachineView]{
 		return output.Plain(formatModel(v.GetMachine().GetSpec().GetModel()))
 	}},
 	{Name: "machine version", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(v.GetMachine().GetMachineVersion())
+		m := v.GetMachine()
+		return output.Plain(cmp.Or(m.GetMachineVersion(), record.MachineVersion(m.GetStatus().GetMachineType())))
+	}},
+	{Name: "system UUID", Value: func(v *argonv1.MachineView) output.Cell {
+		if !hardware.HasSMBIOS(v.GetMachine().GetSpec().GetModel()) {
+			return output.Plain("")
+		}
+		return output.Plain(record.SystemUUID(v.GetMachine()))
 	}},
 	{Name: "networks", Value: func(v *argonv1.MachineView) output.Cell {
 		return output.Plain(formatNetworks(v))

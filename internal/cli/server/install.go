@@ -43,10 +43,10 @@ func installCommand(sess *session.Session) *cobra.Command {
 		Use:   "install",
 		Short: "Install Argon on this host and start the server",
 		Long: `Installs Argon as a service on this host and starts it. This installs the
-executable, a systemd unit, kernel settings, shell completion, and QEMU if it is
-missing. --init then creates a cluster, and --join joins one. The command is
-idempotent. Running it from a newer executable upgrades the server while its
-machines keep running.
+executable, a systemd unit, kernel settings, shell completion, and missing
+packages such as QEMU. --init then creates a cluster, and --join joins one. The
+command is idempotent. Running it from a newer executable upgrades the server
+while its machines keep running.
 
 To add servers, run the command that ` + "`argon token create`" + ` prints. It downloads
 the executable from the cluster.`,

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"os"
 	"os/signal"
 	"runtime"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
@@ -113,6 +115,8 @@ func runServer(sess *session.Session, cmd *cobra.Command, f *serverFlags) error 
 	defer signal.Stop(restart)
 	onFence, stopFencing := xen.StartFence(cmd.Context(), log.With("part", "supervisor"))
 	defer stopFencing()
+	// Workloads must not inherit a descriptor that the server's parent has leaked. The call fails before Linux 5.11.
+	_ = unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC)
 	err = supervisor.Run(cmd.Context(), supervisor.Options{
 		OnFence: onFence,
 		Daemon:  f.daemonArgs(self, sess.Dir), Groups: cgroup.Options{Name: cgroup.ServerName(sess.Dir)}, Watchdog: f.watchdog, Restart: restart, StopTimeout: f.stopTimeout, FatalExitCode: command.ExitFinal, Output: output, Log: log.With("part", "supervisor"),

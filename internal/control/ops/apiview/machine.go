@@ -41,7 +41,7 @@ func PendingRestart(old, now *argonv1.Machine) []string {
 	if old.GetSpec().GetMemoryBytes() != now.GetSpec().GetMemoryBytes() {
 		later = append(later, fmt.Sprintf("%s of memory instead of %s", humanize.IBytes(now.GetSpec().GetMemoryBytes()), humanize.IBytes(old.GetSpec().GetMemoryBytes())))
 	}
-	if old.GetMachineVersion() != now.GetMachineVersion() {
+	if now.GetMachineVersion() == "" && record.MachineVersion(old.GetStatus().GetMachineType()) != "" {
 		later = append(later, "the newest machine type")
 	}
 	switch had, has := old.GetSpec().GetCloudInit() != nil, now.GetSpec().GetCloudInit() != nil; {

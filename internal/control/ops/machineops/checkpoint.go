@@ -287,6 +287,8 @@ func restoreCheckpointSpec(m *argonv1.Machine, c *argonv1.Checkpoint) {
 	was := proto.CloneOf(record.AsStarted(c.GetMachine()))
 	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(), was.GetSpec().GetVolumeIds()
 	m.Run.Detaching, m.MachineVersion = nil, was.GetMachineVersion()
+	h := was.GetAssignment().GetActiveHardware()
+	m.Spec.MaxCpus, m.Spec.MaxMemoryBytes, m.Spec.SystemUuid = h.GetMaxCpus(), h.GetMaxMemoryBytes(), was.GetSpec().GetSystemUuid()
 	m.Spec.HugePageBytes = was.GetSpec().GetHugePageBytes() // The restored memory size must be a multiple of it.
 	m.Spec.Firmware, m.Spec.Model, m.Spec.DirectBoot = was.GetSpec().GetFirmware(), was.GetSpec().GetModel(), was.GetSpec().GetDirectBoot()
 	networkops.KeepAntiSpoofing(was.GetSpec().GetNetworks(), m.GetSpec().GetNetworks())
@@ -344,7 +346,7 @@ func cloneNotes(req *argonv1.CloneMachineRequest, clone *argonv1.Machine) []stri
 		random = "the clone shares its random number generator state with the source: do not generate keys until the clone has rebooted"
 	}
 	return []string{
-		fmt.Sprintf("until it reboots, %s has the hostname, machine ID, SSH host keys and MAC addresses of %s", req.GetClone(), req.GetName()),
+		fmt.Sprintf("until it reboots, %s has the hostname, machine ID, system UUID, SSH host keys and MAC addresses of %s", req.GetClone(), req.GetName()),
 		random,
 		"no ports are published for the clone",
 	}
@@ -382,6 +384,7 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.Now())},
 	}
 	restoreCheckpointSpec(m, c)
+	m.Spec.SystemUuid = ""
 	ops.InheritLabels(m.GetMeta(), source.GetMeta()) // Firewall rules select machines by label.
 	m.Spec.ServerLabels = source.GetSpec().GetServerLabels()
 	m.Spec.Networks = machines.Interfaces(m.GetMeta().GetId(), networkops.CloneInterfaces(m.GetSpec().GetNetworks()), nil)

@@ -140,7 +140,7 @@ func checkHardware(s *argonv1.MachineSpec) error {
 	case s.GetModel().GetCpuType() != "" && s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG:
 		return errors.New("a CPU type requires KVM: remove --cpu-type, or use another --acceleration")
 	case s.GetSystemUuid() != "" && hypervisor.ParseUUID(s.GetSystemUuid()) != s.GetSystemUuid():
-		return fmt.Errorf("invalid system UUID %.60q (want 8-4-4-4-12 lowercase hex digits)", s.GetSystemUuid())
+		return fmt.Errorf("invalid system UUID %.60q (want 8-4-4-4-12 lowercase hex digits, not all 0 or all f)", s.GetSystemUuid())
 	case most != 0 && hardware.Plain(s.GetModel()):
 		return errors.New("memory hot-plug requires virtio, which this machine's hardware model lacks: to disable hot-plug, use --max-memory 0")
 	}
