@@ -127,7 +127,7 @@ func (t *guestTable) update(change func()) {
 // markAdopted stores a guest's handle and current status. The next pass starts monitoring the
 // guest.
 func (t *guestTable) markAdopted(ctx context.Context, g *guest, handle hypervisor.Guest, now hypervisor.Status) {
-	// A write of the job may have canceled it, but a migration needs the machine type.
+	// The job's own catalog write may have canceled ctx, but a migration needs the machine type.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), hypervisor.StatusTimeout)
 	defer cancel()
 	about, err := handle.Platform(ctx)

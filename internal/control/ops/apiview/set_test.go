@@ -34,6 +34,10 @@ func TestMachineViewProblems(t *testing.T) {
 	if !slices.Contains(opstest.DescribeHints(Hints(Warnings(st))), "machine web is unreachable at "+want) {
 		t.Errorf("warnings = %q", opstest.DescribeHints(Hints(Warnings(st))))
 	}
+	m.Status = &argonv1.MachineStatus{MachineType: "pc-q35-7.2"} // The record has no version, as after an upgrade.
+	if next := Machine(st, m).GetPendingRestart(); !slices.Contains(next, "the newest machine type") {
+		t.Errorf("pending restart = %q, want the upgrade of the machine type", next)
+	}
 	m.Assignment.ServerId = ""
 	if next := Machine(st, m).GetPendingRestart(); len(next) > 0 {
 		t.Errorf("stopped machine has changes pending a restart: %q", next)
