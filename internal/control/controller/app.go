@@ -193,6 +193,7 @@ func (p *Planner) recordWait(g *argonv1.App, what string) {
 func (p *Planner) createInstance(g *argonv1.App, place apps.Slot) (problem string) {
 	name := apps.Name(g, place.Number)
 	if other := catalog.NamedIn(&p.st.Machines, g.GetMeta().GetProject(), name); other != nil {
+		p.wait()
 		return fmt.Sprintf("instance name conflicts with %s %s; rename or remove it", record.Noun(other), name)
 	}
 	if err := tenancy.CheckInstanceQuota(p.st, g); err != nil {

@@ -8,6 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
 func TestWithdrawnGrantStartsNothing(t *testing.T) {
@@ -81,4 +82,23 @@ func TestEverywhereAppStaysWithinQuota(t *testing.T) {
 	*quota.Cpus = 3
 	r.settle()
 	r.expect("web-1@a", "web-2@b", "web-3@c")
+}
+
+func TestInstanceIsCreatedOnceItsNameIsFree(t *testing.T) {
+	g := webApp()
+	r, p := newAppCluster(t, g, "a"), NewPlanner()
+	r.Machines.Put("other", &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: "other", Name: apps.Name(g, 1)}, Spec: &argonv1.MachineSpec{}, Assignment: &argonv1.Assignment{},
+		Run:    &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED},
+		Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED},
+	})
+	r.settle()
+	p.Plan(r.State, catalog.Changes{All: true}, r.now, r.seen)
+	r.State = r.Clone()
+	r.Machines.Delete("other")
+	changed := map[catalog.Ref]struct{}{{Kind: catalog.KindMachine, ID: "other"}: {}}
+	got := p.Plan(r.State, catalog.Changes{Refs: changed}, r.now, r.seen)
+	if !slices.ContainsFunc(got, func(a Action) bool { return len(a.Create) > 0 }) {
+		t.Errorf("got the actions %v, want the creation of the instance", got)
+	}
 }
