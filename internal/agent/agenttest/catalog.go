@@ -46,6 +46,7 @@ func NewCatalog(t *testing.T) *Catalog {
 		cancel()
 		wg.Wait()
 	})
+	c.Until("the view has loaded the catalog", func(*catalog.State) bool { return true })
 	return c
 }
 

@@ -30,7 +30,10 @@ func (r *Reporter) compareClocks(ctx context.Context) {
 	for pause := sampleInterval; backoff.Sleep(ctx, pause) == nil; {
 		st := r.View.State()
 		pause = max(clockInterval, time.Duration(st.Servers.Len())*clockSpacing)
-		if err := r.compareClock(ctx, st); err != nil {
+		bounded, cancel := r.View.WithTimeout(ctx, clockTimeout)
+		err := r.compareClock(bounded, st)
+		cancel()
+		if err != nil {
 			r.Log.Debug("failed to compare the clock with a voter's", "err", err)
 		}
 	}
@@ -55,8 +58,6 @@ func (r *Reporter) measureClock(ctx context.Context, reference string) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := r.View.WithTimeout(ctx, clockTimeout)
-	defer cancel()
 	// "OPTIONS *" is HTTP's ping (RFC 9110, section 9.3.7).
 	ping := &url.URL{Scheme: base.Scheme, Host: base.Host, Opaque: "*"}
 	sent := time.Now()
