@@ -100,12 +100,11 @@ func NumbersWithVolumes(st *catalog.State, g *argonv1.App) (numbers []uint32) {
 			continue
 		}
 		for v := range catalog.NamedFrom(&st.InProjectOf(g).Volumes, prefix) {
-			rest, ok := strings.CutPrefix(v.GetMeta().GetName(), prefix)
-			if !ok {
+			name := v.GetMeta().GetName()
+			if !strings.HasPrefix(name, prefix) {
 				break
 			}
-			var n uint32
-			if _, err := fmt.Sscanf(rest, "%d", &n); err == nil && n > 0 && n <= MaxInstances && VolumeName(want, n) == prefix+rest {
+			if n, ok := instanceNumber(want, name); ok && n <= MaxInstances {
 				numbers = append(numbers, n)
 			}
 		}
