@@ -73,10 +73,8 @@ func (g *guest) Reset(ctx context.Context) error { return g.monitor.execute(ctx,
 
 // Kill implements hypervisor.Guest.
 func (g *guest) Kill(ctx context.Context) error {
-	// After an internal error, the output has KVM's registers. It is about to be deleted with the guest's directory.
-	if output, _ := readUntrusted(qemuLogPath(g.dir)); g.monitor.crash.Load() != nil && len(output) > 0 {
-		const maxBytes = 4096
-		g.log.Warn("output of QEMU before the guest crashed", "guest", g.id, "output", string(output[max(0, len(output)-maxBytes):]))
+	if g.monitor.crash.Load() != nil {
+		g.logOutput()
 	}
 	if err := g.runner.Kill(ctx, g.id); err != nil {
 		return fmt.Errorf("guest %s: %w", g.id, err)
@@ -139,3 +137,13 @@ func (g *guest) Save(ctx context.Context, keepRunning bool) (hypervisor.Saved, e
 
 // DropSave implements hypervisor.Saver.
 func (g *guest) DropSave(ctx context.Context) error { return g.saver.DropSave(ctx) }
+
+// logOutput logs the end of QEMU's output, which is deleted with the guest's directory. After an internal error, it
+// has KVM's registers.
+func (g *guest) logOutput() {
+	const maxBytes = 4096
+	if output, _ := readUntrusted(qemuLogPath(g.dir)); len(output) > 0 {
+		end := output[max(0, len(output)-maxBytes):]
+		g.log.Warn("output of QEMU before the guest crashed", "guest", g.id, "output", string(end))
+	}
+}
