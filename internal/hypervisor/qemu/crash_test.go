@@ -4,7 +4,10 @@ import (
 	"context"
 	"testing"
 
+	"golang.org/x/time/rate"
+
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
 
 func TestCrashIsNoticed(t *testing.T) {
@@ -42,6 +45,16 @@ func TestCrashIsNoticed(t *testing.T) {
 					t.Errorf("after an attempt to resume: got %+v, %v; want %+v", now, err, got)
 				}
 			})
+		}
+	}
+}
+
+func TestOnlyTheGuestsEventsAreLimited(t *testing.T) {
+	for name, want := range map[string]bool{"BLOCK_IO_ERROR": false, "MIGRATION_PASS": false, "RTC_CHANGE": true} {
+		mon := &monitor{events: rate.NewLimiter(0, 0)}
+		mon.onEvent(qmp.Event{Name: name})
+		if got := mon.crash.Load() != nil; got != want {
+			t.Errorf("%s: crashed = %t, want %t", name, got, want)
 		}
 	}
 }

@@ -203,7 +203,7 @@ const maxEventsPerSecond, maxEventBurst = 200, 10_000
 func (mon *monitor) onEvent(e qmp.Event) {
 	if reason := crashReason(e); reason != "" {
 		mon.crash.CompareAndSwap(nil, &reason)
-	} else if !mon.events.Allow() {
+	} else if !isHostEvent(e) && !mon.events.Allow() {
 		mon.crash.CompareAndSwap(nil, new(hypervisor.PauseReason("flood of device events")))
 	}
 	if !isChangeEvent(e) {
@@ -215,9 +215,14 @@ func (mon *monitor) onEvent(e qmp.Event) {
 	}
 }
 
+// isHostEvent reports whether the host can cause floods of events like e, which are then not the guest's fault.
+func isHostEvent(e qmp.Event) bool { return e.Name == "BLOCK_IO_ERROR" || e.Name == "MIGRATION_PASS" }
+
+var crashEvents = map[string]hypervisor.PauseReason{"WATCHDOG": hypervisor.ByWatchdog, "GUEST_PANICKED": hypervisor.ByPanic}
+
 // crashReason returns the reason if e reports that QEMU has paused a crashed guest, and otherwise "".
 func crashReason(e qmp.Event) hypervisor.PauseReason {
-	reason := map[string]hypervisor.PauseReason{"WATCHDOG": hypervisor.ByWatchdog, "GUEST_PANICKED": hypervisor.ByPanic}[e.Name]
+	reason := crashEvents[e.Name]
 	var data struct{ Action string }
 	if reason == "" || json.Unmarshal(e.Data, &data) != nil || data.Action != "pause" {
 		return ""
