@@ -122,7 +122,7 @@ func (a Address) report(ctx context.Context, st *catalog.State, problem string) 
 	if st.Cluster.GetConsole().GetIpProblem() == problem {
 		return
 	}
-	if err := consoleip.Record(ctx, a.Store, st.Cluster, a.ServerID, problem); err != nil && ctx.Err() == nil {
+	if err := consoleip.Record(ctx, a.Store, a.View, st.Cluster, a.ServerID, problem); err != nil && ctx.Err() == nil {
 		a.Log.Warn("failed to report console IP status", "problem", problem, "err", err)
 	}
 }

@@ -95,8 +95,11 @@ func plan(st *catalog.State, retry bool) (serverID, problem string) {
 	return ids[i], status.GetIpProblem()
 }
 
-// failureTimeout is how long a newly assigned server may fail before the next one is tried.
-const failureTimeout = 10 * time.Second
+const (
+	// failureTimeout is how long a newly assigned server may fail before the next one is tried.
+	failureTimeout = 10 * time.Second
+	writeTimeout   = 2 * time.Second
+)
 
 // Leader keeps the console IP assigned. All fields are required.
 type Leader struct {
@@ -116,7 +119,7 @@ func (l Leader) Run(ctx context.Context) error {
 		outdated := id != st.Cluster.GetConsole().GetServerId() || problem != st.Cluster.GetConsole().GetIpProblem()
 		if outdated {
 			assigned = l.Now()
-			if err := Record(ctx, l.Store, st.Cluster, id, problem); err != nil && ctx.Err() == nil {
+			if err := Record(ctx, l.Store, l.View, st.Cluster, id, problem); err != nil && ctx.Err() == nil {
 				l.Log.Warn("failed to assign console IP; retrying", "err", err)
 			}
 		}
@@ -135,7 +138,9 @@ func (l Leader) Run(ctx context.Context) error {
 
 // Record writes the console IP's server and problem to the catalog. It has no effect if the address
 // or its server is no longer the one in seen.
-func Record(ctx context.Context, store *catalog.Store, seen *argonv1.Cluster, serverID, problem string) error {
+func Record(ctx context.Context, store *catalog.Store, view *catalog.View, seen *argonv1.Cluster, serverID, problem string) error {
+	ctx, cancel := view.WithTimeout(ctx, writeTimeout)
+	defer cancel()
 	_, err := store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		if Of(c) == Of(seen) && c.GetConsole().GetServerId() == seen.GetConsole().GetServerId() {
 			c.Console = cmp.Or(c.Console, &argonv1.ConsoleStatus{})
