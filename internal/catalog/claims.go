@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // This file implements claims. With a claim, a record reserves a unique value other than its name,
@@ -29,6 +30,8 @@ type claims[T any] struct {
 	// needs returns the keys of a record's prerequisites: other records that must exist before it
 	// can be created.
 	needs func(T) []string
+	// excludes returns the keys that must be absent when a record gets its name.
+	excludes func(T) []string
 	// usedBelow returns a key prefix for values that belong to this record but that other records
 	// reserve. For example, machines reserve addresses under their network's prefix. This record
 	// cannot be deleted while any key exists under the prefix.
@@ -81,7 +84,25 @@ func machineClaims() claims[*argonv1.Machine] {
 			}
 			return keys
 		},
+		excludes: func(m *argonv1.Machine) []string {
+			if m.GetInstanceOf() != nil {
+				return nil // A singleton's instance has the name of its app.
+			}
+			return []string{namesakeKey(KindApp, m.GetMeta())}
+		},
 	}
+}
+
+// appClaims keeps an app from taking a machine's name, since both share one namespace in networks.
+func appClaims() claims[*argonv1.App] {
+	return claims[*argonv1.App]{
+		excludes: func(g *argonv1.App) []string { return []string{namesakeKey(KindMachine, g.GetMeta())} },
+	}
+}
+
+// namesakeKey returns the key that reserves a record's name for a record of another kind.
+func namesakeKey(kind string, meta *argonv1.Meta) string {
+	return nameKey(kind, record.Qualify(meta.GetProject(), meta.GetName()))
 }
 
 // floatingIPClaims makes floating IPs unique. A server answers for a floating IP on every network
@@ -122,7 +143,7 @@ func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
 
 // claimed holds the keys of the unique values that one record reserves, and the keys of the records
 // that it depends on. See the claims type.
-type claimed struct{ own, needs []string }
+type claimed struct{ own, needs, excludes []string }
 
 func (t descriptor[T]) claimed(r T) (has claimed) {
 	if t.claims.own != nil {
@@ -130,6 +151,9 @@ func (t descriptor[T]) claimed(r T) (has claimed) {
 	}
 	if t.claims.needs != nil {
 		has.needs = t.claims.needs(r)
+	}
+	if t.claims.excludes != nil {
+		has.excludes = t.claims.excludes(r)
 	}
 	return has
 }
@@ -140,6 +164,11 @@ func (c *change) claim(id string, has, had claimed) {
 	for _, key := range has.needs {
 		if !slices.Contains(had.needs, key) {
 			c.guards = append(c.guards, guard{key: key, present: true, refused: conflict})
+		}
+	}
+	for _, key := range has.excludes {
+		if !slices.Contains(had.excludes, key) {
+			c.guards = append(c.guards, guard{key: key, refused: taken})
 		}
 	}
 	for _, key := range had.own {

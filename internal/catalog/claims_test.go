@@ -94,3 +94,27 @@ func TestClaims(t *testing.T) {
 		t.Errorf("delete unused network: %v", err)
 	}
 }
+
+func TestMachinesAndAppsShareNames(t *testing.T) {
+	s, _ := newStore(t)
+	app := func(name string) *argonv1.App { return &argonv1.App{Meta: &argonv1.Meta{Name: name}} }
+	db, instance := machine("db"), machine("files")
+	instance.InstanceOf = &argonv1.InstanceOf{Number: 1}
+	if err := errors.Join(s.Machines.Create(t.Context(), db), s.Txn().Create(app("web")).Create(app("files")).Commit(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Machines.Create(t.Context(), instance); err != nil {
+		t.Errorf("create an instance with the name of its app: %v", err)
+	}
+	renamed := proto.CloneOf(db)
+	renamed.Meta.Name = "web"
+	for what, txn := range map[string]*catalog.Txn{
+		"create an app":    s.Txn().Create(app("db")),
+		"create a machine": s.Txn().Create(machine("web")),
+		"rename a machine": s.Txn().PutMachine(renamed, db),
+	} {
+		if err := txn.Commit(t.Context()); !errors.Is(err, catalog.ErrExists) {
+			t.Errorf("%s: got %v, want %v", what, err, catalog.ErrExists)
+		}
+	}
+}

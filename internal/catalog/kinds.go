@@ -92,6 +92,7 @@ var (
 	apps = named(KindApp,
 		func() *argonv1.App { return &argonv1.App{} },
 		func(r *argonv1.App) **argonv1.Meta { return &r.Meta }).
+		claiming(appClaims()).
 		in(func(st *State) *Records[*argonv1.App] { return &st.Apps }, appLinks).
 		private(privacy[*argonv1.App]{hidden: hidesApp, redact: redactApp, disable: disableApp})
 	secrets = named(KindSecret,

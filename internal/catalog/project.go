@@ -113,7 +113,7 @@ func projectGuards(project string) []guard {
 	if project == "" || project == record.InternalProject {
 		return nil
 	}
-	return []guard{{key: namesPrefix + KindProject + "/" + project, present: true, refused: conflict}}
+	return []guard{{key: nameKey(KindProject, project), present: true, refused: conflict}}
 }
 
 // projectClaims prevents the removal of a project in which a record was created concurrently.

@@ -77,7 +77,9 @@ type table[T Record] struct {
 }
 
 func (t descriptor[T]) key(id string) string       { return t.prefix + id }
-func (t descriptor[T]) nameKey(name string) string { return namesPrefix + t.kind + "/" + name }
+func (t descriptor[T]) nameKey(name string) string { return nameKey(t.kind, name) }
+
+func nameKey(kind, name string) string { return namesPrefix + kind + "/" + name }
 
 // decode decodes a record from its etcd key-value pair.
 func (t descriptor[T]) decode(kv *mvccpb.KeyValue) (T, error) {

@@ -26,6 +26,9 @@ func TestCopyMachine(t *testing.T) {
 	}
 	_, err = duplicate("web", "web", false)
 	wantError(t, err, connect.CodeAlreadyExists, "already exists")
+	w.must(w.store.Apps.Create(t.Context(), &argonv1.App{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.AppSpec{Instances: 1}}))
+	_, err = duplicate("web", "shop-1", false)
+	wantError(t, err, connect.CodeFailedPrecondition, "instance of app shop")
 	_, err = duplicate("nope", "x", false)
 	wantError(t, err, connect.CodeNotFound, "nope")
 	_, err = duplicate("web", "root", false)

@@ -358,8 +358,8 @@ func planClone(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.C
 		return nil, err
 	}
 	name := req.GetClone()
-	if _, ok := ops.ByName(&st.Machines, name); ok {
-		return nil, ops.AlreadyExists("machine", name)
+	if err := checkNameFree(st, name); err != nil {
+		return nil, err
 	}
 	c, err := usableCheckpoint(st, req.GetCheckpoint())
 	if err != nil {

@@ -78,8 +78,8 @@ func checkImport(ctx context.Context, p *ops.Parts, req *argonv1.CreateMachineRe
 	if err := ops.CheckName("machine", req.GetName()); err != nil {
 		return err
 	}
-	if _, ok := ops.ByName(&st.Machines, req.GetName()); ok {
-		return ops.AlreadyExists("machine", req.GetName())
+	if err := checkNameFree(st, req.GetName()); err != nil {
+		return err
 	}
 	if v, ok := ops.ByName(&st.Volumes, req.GetName()); ok {
 		return volumeops.NameConflict(st, v)

@@ -92,8 +92,8 @@ func (s Machines) CopyMachine(ctx context.Context, req *argonv1.CopyMachineReque
 	if err != nil {
 		return nil, err
 	}
-	if _, ok := ops.ByName(&st.Machines, name); ok {
-		return nil, ops.AlreadyExists("machine", name)
+	if err := checkNameFree(st, name); err != nil {
+		return nil, err
 	}
 	if _, err := virtualMachine(st, source); err != nil {
 		return nil, err
@@ -136,8 +136,8 @@ func planCopy(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.Co
 		return nil, err
 	}
 	name := req.GetCopy()
-	if _, ok := ops.ByName(&st.Machines, name); ok {
-		return nil, ops.AlreadyExists("machine", name)
+	if err := checkNameFree(st, name); err != nil {
+		return nil, err
 	}
 	m := &argonv1.Machine{
 		Meta: st.NewMeta(name), Kind: record.KindVM, MachineVersion: source.GetMachineVersion(),
