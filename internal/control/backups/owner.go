@@ -7,7 +7,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/workload/apps"
 )
 
@@ -95,18 +94,11 @@ func MountedNames(st *catalog.State, g *argonv1.App) (names []string) {
 // mountedVolumes returns the volumes that match one mount of an app. It includes those of instances that
 // are gone because of a drain or a scale-down, since they get their data back when they return.
 func mountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume) (list []*argonv1.Volume) {
-	prefix, _, perInstance := strings.Cut(mount.GetName(), apps.InstancePlaceholder)
-	if !perInstance {
-		if v := catalog.NamedIn(&st.Volumes, g.GetMeta().GetProject(), prefix); v != nil {
-			list = append(list, v)
-		}
-		return list
-	}
-	for name, v := range ops.ByNames(&st.InProjectOf(g).Volumes, prefix)("") {
+	for _, v := range apps.MountedVolumes(st, g, mount) {
 		ofMachine := slices.ContainsFunc(slices.Collect(st.MachinesOf(v.GetMeta().GetId())), func(m *argonv1.Machine) bool {
 			return m.GetInstanceOf() == nil
 		})
-		if apps.MatchesVolume(mount, name) && isUserVolume(v) && !ofMachine {
+		if !apps.PerInstance(mount) || isUserVolume(v) && !ofMachine {
 			list = append(list, v)
 		}
 	}

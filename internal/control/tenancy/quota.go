@@ -141,7 +141,7 @@ func (u *Usage) addApp(st *catalog.State, g *argonv1.App, total, concurrent uint
 	if len(g.GetSpec().GetVolumes()) == 0 {
 		return
 	}
-	numbers := instanceNumbers(st, g, total)
+	numbers := apps.Numbers(st, g, int(min(total, apps.MaxInstances)))
 	for _, want := range apps.DistinctVolumes(g.GetSpec().GetVolumes()) {
 		for _, n := range numbers {
 			v := catalog.NamedIn(&st.Volumes, st.Project(), apps.VolumeName(want, n))
@@ -180,28 +180,6 @@ func isSurge(g *argonv1.App, m *argonv1.Machine) bool {
 	s, of := g.GetSpec(), m.GetInstanceOf()
 	return g.GetUpdating() && of.GetNumber() == apps.SurgeNumber(s) && of.GetRevision() == g.GetRevision() &&
 		apps.StartsFirst(s)
-}
-
-// instanceNumbers returns the numbers that an app's instances have or will get. They have gaps if the app runs
-// on every server.
-func instanceNumbers(st *catalog.State, g *argonv1.App, total uint64) (numbers []uint32) {
-	count, taken := int(min(total, apps.MaxInstances)), map[uint32]bool{}
-	for _, slot := range apps.Slots(st, g) {
-		numbers, taken[slot.Number] = append(numbers, slot.Number), true
-	}
-	if len(numbers) < count {
-		for _, n := range apps.NumbersWithVolumes(st, g) {
-			if !taken[n] {
-				numbers, taken[n] = append(numbers, n), true
-			}
-		}
-	}
-	for n := uint32(1); len(numbers) < count; n++ {
-		if !taken[n] {
-			numbers = append(numbers, n)
-		}
-	}
-	return numbers[:count]
 }
 
 // WithInstance returns the usage with one more instance of an app that has no volumes.

@@ -96,7 +96,7 @@ func withSecretVersions(st *catalog.State, spec, other *argonv1.AppSpec) *argonv
 func checkVolumesRemain(st *catalog.State, g *argonv1.App) error {
 	mounted := st.Apps.Get(g.GetMeta().GetId()).GetSpec().GetVolumes()
 	for _, v := range g.GetSpec().GetVolumes() {
-		if apps.IndexOfVolume(mounted, v) < 0 && !volumeExists(st, v) {
+		if apps.IndexOfVolume(mounted, v) < 0 && !volumeExists(st, g, v) {
 			return ops.Errorf(ops.ReasonUnsuitable,
 				"volume %s no longer exists: restore it, or update the app to mount a new volume", v.GetName())
 		}
@@ -104,9 +104,9 @@ func checkVolumesRemain(st *catalog.State, g *argonv1.App) error {
 	return nil
 }
 
-func volumeExists(st *catalog.State, mount *argonv1.AppVolume) bool {
-	for v := range st.Volumes.InProject() {
-		if apps.MatchesVolume(mount, v.GetMeta().GetName()) && !v.GetRemoving() {
+func volumeExists(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume) bool {
+	for _, v := range apps.MountedVolumes(st, g, mount) {
+		if !v.GetRemoving() {
 			return true
 		}
 	}

@@ -57,33 +57,23 @@ func Slots(st *catalog.State, g *argonv1.App) []Slot {
 		}
 		return list
 	}
-	at, taken := map[string]uint32{}, map[uint32]bool{0: true}
+	at, free := map[string]uint32{}, newFreeNumbers(st, g)
 	for m := range st.InstancesOf(g.GetMeta().GetId()) {
-		at[m.GetInstanceOf().GetServerId()], taken[m.GetInstanceOf().GetNumber()] = m.GetInstanceOf().GetNumber(), true
+		of := m.GetInstanceOf()
+		at[of.GetServerId()], free.taken[of.GetNumber()] = of.GetNumber(), true
 	}
-	var list []Slot
-	withVolumes := sync.OnceValue(func() []uint32 { return NumbersWithVolumes(st, g) })
-	free, accepts := uint32(0), record.AcceptsWorkloads
+	accepts := record.AcceptsWorkloads
 	if record.ServerMount(g.GetSpec().GetTemplate()) != nil {
 		accepts = record.AcceptsMounts
 	}
+	var list []Slot
 	for id, s := range st.Servers.All() {
 		if !accepts(s) || !MatchesServer(st, g, s) {
 			continue
 		}
 		n := at[id]
 		if n == 0 {
-			usable := func(n uint32) bool { return !taken[n] && !hasVolumeElsewhere(st, g, n, id) }
-			for taken[free] {
-				free++
-			}
-			for n = free; !usable(n); {
-				n++
-			}
-			if i := slices.IndexFunc(withVolumes(), usable); i >= 0 {
-				n = withVolumes()[i]
-			}
-			taken[n] = true
+			n = free.take(func(n uint32) bool { return !hasVolumeElsewhere(st, g, n, id) })
 		}
 		list = append(list, Slot{Number: n, ServerID: id})
 	}
@@ -91,26 +81,55 @@ func Slots(st *catalog.State, g *argonv1.App) []Slot {
 	return list
 }
 
-// NumbersWithVolumes returns the instance numbers for which one of an app's per-instance volumes exists, in ascending
-// order.
-func NumbersWithVolumes(st *catalog.State, g *argonv1.App) (numbers []uint32) {
-	for _, want := range g.GetSpec().GetVolumes() {
-		prefix, _, perInstance := strings.Cut(want.GetName(), InstancePlaceholder)
-		if !perInstance {
-			continue
-		}
-		for v := range catalog.NamedFrom(&st.InProjectOf(g).Volumes, prefix) {
-			name := v.GetMeta().GetName()
-			if !strings.HasPrefix(name, prefix) {
-				break
-			}
-			if n, ok := instanceNumber(want, name); ok && n <= MaxInstances {
-				numbers = append(numbers, n)
-			}
-		}
+// Numbers returns the numbers that the given count of an app's instances have or will get. They have gaps if the app
+// runs on every server.
+func Numbers(st *catalog.State, g *argonv1.App, count int) (numbers []uint32) {
+	free := newFreeNumbers(st, g)
+	for _, slot := range Slots(st, g) {
+		numbers, free.taken[slot.Number] = append(numbers, slot.Number), true
 	}
-	slices.Sort(numbers)
-	return slices.Compact(numbers)
+	for len(numbers) < count {
+		numbers = append(numbers, free.take(func(uint32) bool { return true }))
+	}
+	return numbers[:count]
+}
+
+// freeNumbers hands out an app's instance numbers: first those that have volumes, and then the lowest.
+type freeNumbers struct {
+	taken       map[uint32]bool
+	withVolumes func() []uint32 // in ascending order
+	lowest      uint32          // All lower numbers are taken.
+}
+
+func newFreeNumbers(st *catalog.State, g *argonv1.App) *freeNumbers {
+	return &freeNumbers{taken: map[uint32]bool{0: true}, withVolumes: sync.OnceValue(func() (numbers []uint32) {
+		for _, mount := range g.GetSpec().GetVolumes() {
+			for n := range MountedVolumes(st, g, mount) {
+				if PerInstance(mount) && n <= MaxInstances {
+					numbers = append(numbers, n)
+				}
+			}
+		}
+		slices.Sort(numbers)
+		return numbers
+	})}
+}
+
+// take returns the first free number that is suitable, and marks it as taken.
+func (f *freeNumbers) take(suitable func(uint32) bool) uint32 {
+	usable := func(n uint32) bool { return !f.taken[n] && suitable(n) }
+	for f.taken[f.lowest] {
+		f.lowest++
+	}
+	n := f.lowest
+	if i := slices.IndexFunc(f.withVolumes(), usable); i >= 0 {
+		n = f.withVolumes()[i]
+	}
+	for !usable(n) {
+		n++
+	}
+	f.taken[n] = true
+	return n
 }
 
 // IsSurplus reports whether m is an instance that its app no longer needs, or needs only during an update.

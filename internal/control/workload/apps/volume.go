@@ -3,6 +3,7 @@ package apps
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
@@ -166,6 +167,22 @@ func awaitsDrainedServer(st *catalog.State, g *argonv1.App) bool {
 func MatchesVolume(mount *argonv1.AppVolume, volume string) bool {
 	_, ok := instanceNumber(mount, volume)
 	return ok
+}
+
+// MountedVolumes yields the existing volumes that match one mount of an app, each with its instance number.
+func MountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume) iter.Seq2[uint32, *argonv1.Volume] {
+	prefix, _, perInstance := strings.Cut(mount.GetName(), InstancePlaceholder)
+	return func(yield func(uint32, *argonv1.Volume) bool) {
+		for v := range catalog.NamedFrom(&st.InProjectOf(g).Volumes, prefix) {
+			name := v.GetMeta().GetName()
+			if !strings.HasPrefix(name, prefix) || !perInstance && name != prefix {
+				return
+			}
+			if n, ok := instanceNumber(mount, name); ok && !yield(n, v) {
+				return
+			}
+		}
+	}
 }
 
 // instanceNumber returns the number of the instance for which a mount refers to the named volume.
