@@ -38,7 +38,7 @@ func importFiles(ctx context.Context, sess *session.Session, c *client.Client, r
 	s, had := req.GetSpec(), m.Spec
 	s.Cpus, s.MemoryBytes = cmp.Or(s.GetCpus(), had.GetCpus()), cmp.Or(s.GetMemoryBytes(), had.GetMemoryBytes())
 	s.Firmware, s.Model = cmp.Or(s.GetFirmware(), had.GetFirmware()), hardware.Merge(had.GetModel(), s.GetModel())
-	hardware.InheritUUID(s, m.UUID)
+	hardware.InheritUUID(s, had.GetSystemUuid())
 	s.StartOrder, s.StartDelay = cmp.Or(s.GetStartOrder(), had.GetStartOrder()), cmp.Or(s.GetStartDelay(), had.GetStartDelay())
 	s.StopTimeout, s.Template = cmp.Or(s.GetStopTimeout(), had.GetStopTimeout()), s.GetTemplate() || had.GetTemplate()
 	if boot := s.GetDirectBoot(); boot != nil {

@@ -35,7 +35,9 @@ func Convert(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMach
 	if len(disks) > maxDevices || len(m.Spec.GetNetworks()) > maxDevices {
 		return nil, errTooManyDevices
 	}
-	hardware.InheritUUID(m.Spec, m.UUID)
+	if !hardware.HasSMBIOS(m.Spec.GetModel()) {
+		m.Spec.SystemUuid = ""
+	}
 	res := &argonv1.ConvertMachineDefinitionResponse{Spec: m.Spec, Disks: disks}
 	for _, note := range m.Notes[:min(len(m.Notes), maxDevices)] {
 		res.Notes = append(res.Notes, strings.ToValidUTF8(note, "?"))
@@ -88,6 +90,6 @@ func (m *Machine) convert(format argonv1.DefinitionFormat, from io.Reader, disks
 	if err != nil {
 		return nil, err
 	}
-	m.Spec, m.UUID, m.Notes = res.GetSpec(), res.GetSpec().GetSystemUuid(), append(m.Notes, res.GetNotes()...)
+	m.Spec, m.Notes = res.GetSpec(), append(m.Notes, res.GetNotes()...)
 	return res.GetDisks(), nil
 }

@@ -41,8 +41,8 @@ func TestSystemUUIDIsImported(t *testing.T) {
 		{libvirt, "<domain><uuid>" + id + "</uuid><os><type arch='aarch64'/></os></domain>", ""},
 	} {
 		m := &Machine{converter: Convert}
-		if _, err := m.convert(tc.format, strings.NewReader(tc.text), nil); err != nil || m.UUID != tc.want {
-			t.Errorf("%s: got %q, %v; want %q", tc.text, m.UUID, err, tc.want)
+		if _, err := m.convert(tc.format, strings.NewReader(tc.text), nil); err != nil || m.Spec.GetSystemUuid() != tc.want {
+			t.Errorf("%s: got %q, %v; want %q", tc.text, m.Spec.GetSystemUuid(), err, tc.want)
 		}
 	}
 }

@@ -29,7 +29,7 @@ func (m *Machine) applyConfig(h sourceConfig) {
 	m.Spec = &argonv1.MachineSpec{
 		Cpus: uint32(min(h.cpus, math.MaxUint32)), MemoryBytes: (h.memoryBytes + mib - 1) / mib * mib, Firmware: argonv1.Firmware_FIRMWARE_BIOS,
 	}
-	m.UUID = hypervisor.ParseUUID(strings.TrimSpace(h.uuid))
+	m.Spec.SystemUuid = hypervisor.ParseUUID(strings.TrimSpace(h.uuid))
 	if h.SecureBoot = h.SecureBoot && h.uefi; h.uefi {
 		m.Spec.Firmware = argonv1.Firmware_FIRMWARE_UEFI
 		m.note("UEFI boot entries are not imported")

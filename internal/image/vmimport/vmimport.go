@@ -32,8 +32,6 @@ const maxDescription = 4 << 20
 type Machine struct {
 	// Spec holds the vCPUs, memory, firmware, hardware model and MAC addresses found in the files.
 	Spec *argonv1.MachineSpec
-	// UUID is the system UUID of the original, or "" if it is unknown.
-	UUID string
 	// Notes lists what is not imported, one line per item.
 	Notes []string
 	// Uploads holds the disks, boot disk first.
