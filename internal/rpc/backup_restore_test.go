@@ -197,6 +197,19 @@ func TestRestoreGrantsNoWithdrawnAccess(t *testing.T) {
 	}
 }
 
+func TestRestoredMachineDependsOnItsGrants(t *testing.T) {
+	w := newBackupSite(t)
+	const grants = `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"%s]}}`
+	w.root.ok("SetProject", grants, `, "HOST_ACCESS_LOW_PORTS"`)
+	w.addMachine(w.shop, inDefaultNetwork+`, "ports": [{"clusterPort": 80, "guestPort": 80}]`)
+	w.run(w.shop, "CreateBackup", `{"name": "machine/db"}`)
+	w.drop("db")
+	w.run(w.shop, "RestoreBackup", `{"name": "machine/db"}`)
+	w.shop.ok("StopMachine", `{"name": "db"}`)
+	w.root.ok("SetProject", grants, "")
+	w.shop.fails("port 80", "StartMachine", `{"name": "db"}`)
+}
+
 func TestRestoreKeepsIsolation(t *testing.T) {
 	w := newBackupSite(t)
 	w.shop.ok("CreateNetwork", `{"name": "back", "spec": {"overlay": {"isolated": true}}}`)

@@ -101,11 +101,8 @@ func (j *job) addSecretsOf(ctx context.Context, st *catalog.State, d *argonv1.Ba
 				continue
 			}
 			added[use.GetName()] = use.GetVersion()
-			if err := j.addSecret(ctx, d, s, use.GetVersion()); err != nil {
+			if err := j.addSecret(ctx, d, s, use.GetVersion(), use.GetName()); err != nil {
 				return err
-			}
-			if use.GetName() != name {
-				d.Secrets[len(d.Secrets)-1].Meta = &argonv1.Meta{Name: use.GetName()}
 			}
 		}
 	}
@@ -139,14 +136,21 @@ func definitionVersion(st *catalog.State, w backups.Workload) string {
 	return shortHash(parts...)
 }
 
-// addSecret adds a version of a secret, or the latest if version is 0. s may be nil.
-func (j *job) addSecret(ctx context.Context, d *argonv1.BackupDefinition, s *argonv1.Secret, version uint32) error {
+// addSecret adds a version of a secret, or the latest if version is 0, under the given name. s may be nil.
+func (j *job) addSecret(ctx context.Context, d *argonv1.BackupDefinition, s *argonv1.Secret, version uint32, name string) error {
 	if s == nil {
 		return nil
 	}
 	value, err := j.Secrets.Open(ctx, s, cmp.Or(version, secret.Latest(s)))
-	d.Secrets = append(d.Secrets, &argonv1.BackupSecret{Meta: s.GetMeta(), Value: value, Registry: s.GetRegistry()})
-	return err
+	if err != nil {
+		return err
+	}
+	meta := s.GetMeta()
+	if name != meta.GetName() {
+		meta = &argonv1.Meta{Name: name}
+	}
+	d.Secrets = append(d.Secrets, &argonv1.BackupSecret{Meta: meta, Value: value, Registry: s.GetRegistry()})
+	return nil
 }
 
 // defineCluster collects the configuration that is independent of the cluster's servers. It omits the
@@ -182,9 +186,8 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*argonv1.Ba
 		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, notify.URLSecretName(n)))
 	}
 	for _, s := range secrets {
-		if err := j.addSecret(ctx, d, s, 0); err != nil {
+		if err := j.addSecret(ctx, d, s, 0, s.GetMeta().GetName()); err != nil {
 			j.warnf("secret %s is not in the backup: %v", record.QualifiedName(s), err)
-			d.Secrets = d.Secrets[:len(d.Secrets)-1]
 		}
 	}
 	return d, nil
