@@ -26,6 +26,9 @@ func TestCommonMachineVersion(t *testing.T) {
 			t.Errorf("got version %q, want %q", got, want)
 		}
 	}
+	if got := CommonMachineVersion(future, slices.Values([]*argonv1.Server{future, older})); got != "" {
+		t.Errorf("got version %q, which the older server lacks", got)
+	}
 	for machineType, fits := range map[string]bool{"pc-q35-10.0": false, "pc-i440fx-7.2": true, "pc-q35-rhel9.2.0": true} {
 		if err := MachineVersionFits(MachineVersion(machineType), older); (err == nil) != fits {
 			t.Errorf("%s: got %v", machineType, err)
