@@ -204,7 +204,7 @@ func TestRestoredMachineDependsOnItsGrants(t *testing.T) {
 	w.addMachine(w.shop, inDefaultNetwork+`, "ports": [{"clusterPort": 80, "guestPort": 80}]`)
 	w.run(w.shop, "CreateBackup", `{"name": "machine/db"}`)
 	w.drop("db")
-	w.run(w.shop, "RestoreBackup", `{"name": "machine/db"}`)
+	w.run(w.root.in("shop"), "RestoreBackup", `{"name": "machine/db"}`)
 	w.shop.ok("StopMachine", `{"name": "db"}`)
 	w.root.ok("SetProject", grants, "")
 	w.shop.fails("port 80", "StartMachine", `{"name": "db"}`)
