@@ -127,12 +127,18 @@ func TestStore(t *testing.T) {
 // testExternalStore adds the Ceph of another Argon cluster as an external store.
 func testExternalStore(t *testing.T, owner *storeTest) {
 	c := newStoreTest(t, devcluster.Options{Servers: 1})
-	keyring := func(user string, caps ...string) string {
+	key := func(user string, caps ...string) string {
 		out, err := cephClient(owner.via).Run(t.Context(), "ceph", append([]string{"auth", "get-or-create", "client." + user}, caps...)...)
 		must(t, err)
-		return " --keyring " + c.File(string(out))
+		return string(out)
 	}
-	add := "store add big --pool rbd --conf " + c.File("[global]\nmon host = "+owner.store().GetCeph().GetMonitors())
+	keyring := func(user string, caps ...string) string { return " --keyring " + c.File(key(user, caps...)) }
+	conf := "[global]\nmon host = " + owner.store().GetCeph().GetMonitors() + "\n"
+	reader := cephcli.Client{Conf: c.File(conf + key("reader", "mon", "profile rbd, allow r")), User: "reader"}
+	for _, service := range []string{"mgr", "fs"} { // The guide says that this key can find these daemons.
+		must(t, reader.JSON(t.Context(), new(any), "ceph", service, "dump"))
+	}
+	add := "store add big --pool rbd --conf " + c.File(conf)
 	limited, admin := keyring("rbd", "mon", "profile rbd", "osd", "profile rbd pool=rbd"), keyring(deploy.User)
 	wrong := " --keyring " + c.File("[client.rbd]\nkey = "+deploy.NewKey())
 	c.fails(add+wrong, "the key is wrong")
