@@ -59,6 +59,7 @@ var Long = []string{
 	// These slow tests would take CI past its time limit.
 	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
 	"TestBridgeOnHostNIC", "TestCheckpoints", "TestExamples", "TestSingleServerShutdown",
+	"TestBackupFaults", "TestBackupFiles", "TestCompose", "TestFloatingIP", "TestMachineRun", "TestParavirtualDevices",
 	// These tests wait for several sampling or notification intervals.
 	"TestUsageHistory", "TestNotifications",
 	// These tests take the console through several failovers and certificate renewals.
