@@ -49,7 +49,7 @@ func TestApplyPlans(t *testing.T) {
 		{"kind: app\nname: web\nspec: {template: {container: {secrets: [{name: key}]}}}", "", `spec.template.container.secrets.name: secret "key" not found [CREATE secret key]`},
 		{"kind: app\nname: web\nspec: {singleton: true}", "", "apply cannot change its spec.singleton from false to true"},
 		{"kind: app\nname: web\nlabels: {a: b}", "app web: change labels none → a=b", ""},
-		{"kind: machine\nname: old\nspec: {model: {xenMode: pv}}", "machine old: change spec.model.xenMode XEN_MODE_UNSPECIFIED → XEN_MODE_PV", ""},
+		{"kind: machine\nname: old\nspec: {model: {xenMode: pv}}", "machine old: change spec.model.xenMode unspecified → pv", ""},
 		{"kind: machine\nname: old\nspec: {model: {architecture: x86-64, hypervisor: any}}", "", ""},
 		{"kind: machine\nname: busy\nspec: {model: {hypervisor: xen}}", "", "stop it before you change its spec.model.hypervisor"},
 		{"kind: machine\nname: old\nspec: {model: {architecture: s390x}}", "", "apply cannot change its spec.model.architecture"},
