@@ -308,6 +308,19 @@ func TestAppRecordsRequiredGrants(t *testing.T) {
 	}
 }
 
+func TestSystemUUIDIsUniqueInItsProject(t *testing.T) {
+	w := newTenants(t)
+	const id = "8C5F7C1E-3B52-4D0A-9F11-0123456789AB"
+	const set = `{"name": %q, "spec": {"systemUuid": %q}, "updateMask": "systemUuid"}`
+	shop, spec := w.root.in("shop"), fmt.Sprintf(`, "systemUuid": %q`, id)
+	shop.ok("CreateMachine", newMachine, "a", spec)
+	shop.fails("machine a has the same system UUID", "CreateMachine", newMachine, "b", spec)
+	shop.ok("CreateMachine", newMachine, "b", "")
+	shop.fails("machine a has the same system UUID", "SetMachine", set, "b", strings.ToLower(id))
+	shop.ok("SetMachine", set, "a", strings.ToLower(id))
+	w.root.in("lab").ok("CreateMachine", newMachine, "a", spec)
+}
+
 func TestMachineCannotStartWithWithdrawnGrant(t *testing.T) {
 	w := newTenants(t)
 	editor, admin := w.member("editor", authz.Editor, "shop"), w.root.in("shop")

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/google/uuid"
 	"google.golang.org/protobuf/proto"
@@ -29,9 +30,10 @@ func RevisionFits(h *argonv1.Hardware, s *argonv1.Server) error {
 	return nil
 }
 
-// SystemUUID returns a machine's SMBIOS system UUID.
+// SystemUUID returns a machine's SMBIOS system UUID, in lower case.
 func SystemUUID(m *argonv1.Machine) string {
-	return cmp.Or(m.GetSpec().GetSystemUuid(), uuid.NewSHA1(uuid.NameSpaceURL, []byte("argon:"+OriginalID(m))).String())
+	return cmp.Or(strings.ToLower(m.GetSpec().GetSystemUuid()),
+		uuid.NewSHA1(uuid.NameSpaceURL, []byte("argon:"+OriginalID(m))).String())
 }
 
 // HardwareOf returns the hardware that a machine's guest would have if it were started now.

@@ -86,7 +86,7 @@ func (h *modelFlags) fields() []specField {
 		{"hardware", "model.profile", func(m *argonv1.MachineSpec) error { m.Model.Profile = h.profile; return nil }},
 		{"cpu-type", "model.cpu_type", func(m *argonv1.MachineSpec) error { m.Model.CpuType = h.cpuType; return nil }},
 		{"system-uuid", "system_uuid", func(m *argonv1.MachineSpec) error {
-			m.SystemUuid = strings.ToLower(h.uuid)
+			m.SystemUuid = h.uuid
 			return nil
 		}},
 	}

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"path"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -42,6 +43,8 @@ func sameString(field protoreflect.Name, want, have string) bool {
 		return path.Clean(want) == have
 	case "network_id":
 		return want == "user" && have == ""
+	case "system_uuid":
+		return strings.EqualFold(want, have)
 	case "mac":
 		a, errA := net.ParseMAC(want)
 		b, errB := net.ParseMAC(have)

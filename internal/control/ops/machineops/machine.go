@@ -73,7 +73,7 @@ func (s Machines) createMachine(ctx context.Context, m *argonv1.CreateMachineReq
 // uses only existing volumes. The owns flag has the same meaning as in createMachine.
 func planMachine(p *ops.Parts, st *catalog.State, txn *catalog.Txn, req *argonv1.CreateMachineRequest, owns bool) (m *argonv1.Machine, disk *argonv1.Volume, err error) {
 	name := req.GetName()
-	if err := checkNameFree(st, name); err != nil {
+	if err := cmp.Or(checkNameFree(st, name), checkUUIDFree(st, name, req.GetSpec().GetSystemUuid())); err != nil {
 		return nil, nil, err
 	}
 	if err := CheckPortsFree(st, name, req.GetSpec().GetPorts()); err != nil {

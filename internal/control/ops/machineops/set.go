@@ -44,6 +44,11 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 	if err := checkSpec(name, m.GetSpec()); err != nil {
 		return nil, err
 	}
+	if id := m.GetSpec().GetSystemUuid(); id != old.GetSpec().GetSystemUuid() {
+		if err := checkUUIDFree(st, name, id); err != nil {
+			return nil, err
+		}
+	}
 	if !proto.Equal(old.GetSpec().GetContainer(), m.GetSpec().GetContainer()) {
 		if err := setMachineApp(st, txn, old, m); err != nil {
 			return nil, err

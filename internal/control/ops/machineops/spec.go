@@ -139,8 +139,8 @@ func checkHardware(s *argonv1.MachineSpec) error {
 		return fmt.Errorf("invalid maximum memory %s (want --max-memory %s to %s, or 0)", humanize.IBytes(most), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(MaxMemory))
 	case s.GetModel().GetCpuType() != "" && s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG:
 		return errors.New("a CPU type requires KVM: remove --cpu-type, or use another --acceleration")
-	case s.GetSystemUuid() != "" && hypervisor.ParseUUID(s.GetSystemUuid()) != s.GetSystemUuid():
-		return fmt.Errorf("invalid system UUID %.60q (want 8-4-4-4-12 lowercase hex digits, not all 0 or all f)", s.GetSystemUuid())
+	case s.GetSystemUuid() != "" && !strings.EqualFold(hypervisor.ParseUUID(s.GetSystemUuid()), s.GetSystemUuid()):
+		return fmt.Errorf("invalid system UUID %.60q (want 8-4-4-4-12 hex digits, not all 0 or all f)", s.GetSystemUuid())
 	case most != 0 && hardware.Plain(s.GetModel()):
 		return errors.New("memory hot-plug requires virtio, which this machine's hardware model lacks: to disable hot-plug, use --max-memory 0")
 	}
