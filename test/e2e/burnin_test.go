@@ -45,10 +45,13 @@ func TestBurnIn(t *testing.T) {
 
 	for _, signal := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
 		cmd := s.Command(t.Context(), "cluster", "burn-in")
+		progress, err := cmd.StderrPipe()
+		must(t, err)
 		must(t, cmd.Start())
 		c.Eventually("the burn-in has created a machine", func() bool {
 			return hasProject() && strings.Contains(c.Argon(s, "--project", "burn-in", "machine", "ls"), "guest-1")
 		})
+		must(t, progress.Close()) // An interruption also ends a reader such as tee.
 		must(t, cmd.Process.Signal(signal))
 		if cmd.Wait() == nil {
 			t.Errorf("the burn-in succeeded despite %v", signal)

@@ -243,6 +243,17 @@ func TestPlace(t *testing.T) {
 			err: "no server has 92 GiB of memory free (90 GiB plus overhead); the most is 55 GiB on server a",
 		},
 		{
+			name: "huge pages are not overcommitted",
+			cluster: func(f fixture) *argonv1.Machine {
+				s := f.server("a", "")
+				s.Capacity.MemoryBytes = 100 * gib
+				s.Inventory = &argonv1.HostInventory{HugePages: []*argonv1.HugePages{{PageBytes: gib, TotalBytes: 40 * gib}}}
+				f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{MemoryOvercommitPercent: 150}}
+				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 90 * gib, Cpus: 1}}
+			},
+			err: "no server has 92 GiB of memory free (90 GiB plus overhead); the most is 87 GiB on server a",
+		},
+		{
 			name: "one machine cannot overcommit",
 			cluster: func(f fixture) *argonv1.Machine {
 				f.server("a", "").Capacity.MemoryBytes = 100 * gib

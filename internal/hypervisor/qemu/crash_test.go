@@ -2,6 +2,10 @@ package qemu
 
 import (
 	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"strings"
 	"testing"
 
 	"golang.org/x/time/rate"
@@ -44,8 +48,20 @@ func TestCrashIsNoticed(t *testing.T) {
 				if now, err := g.Status(ctx); now != got {
 					t.Errorf("after an attempt to resume: got %+v, %v; want %+v", now, err, got)
 				}
+				checkOutputIsLogged(t, g)
 			})
 		}
+	}
+}
+
+// checkOutputIsLogged kills a crashed guest. QEMU's output, in which KVM reports the registers, must reach the log.
+func checkOutputIsLogged(t *testing.T, g *guest) {
+	t.Helper()
+	var log strings.Builder
+	g.log = slog.New(slog.NewTextHandler(&log, nil))
+	err := errors.Join(os.WriteFile(qemuLogPath(g.dir), []byte("RAX=1234"), 0o600), g.Kill(t.Context()))
+	if err != nil || !strings.Contains(log.String(), "RAX=1234") {
+		t.Errorf("got the log %q, %v; want QEMU's output", log.String(), err)
 	}
 }
 
