@@ -71,7 +71,7 @@ func TestMemtest(t *testing.T) {
 	w.spec.Model = hypervisor.Model{CDDrive: true, BootOnce: hypervisor.FromCD, Plain: true, Pointer: hypervisor.PS2, Display: hypervisor.Cirrus}
 	w.attachVolume(hypervisor.CDDrive, cd)
 	g := w.start()
-	for deadline := time.Now().Add(3 * testTimeout); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
 		screen := must1(png.Decode(bytes.NewReader(must1(g.Screenshot(t.Context())))))
 		if red, _, blue, _ := screen.At(20, screen.Bounds().Dy()*3/4).RGBA(); red == 0 && blue > 0x8000 {
 			return

@@ -42,7 +42,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-const testTimeout = time.Minute // detects hangs; not a performance bound
+// testTimeout detects hangs. Emulated firmware can take more than a minute on a busy host.
+const testTimeout = 3 * time.Minute
 
 // testBootSector returns the boot sector of the test guest. The guest prints "booted" and then
 // reads the serial port. On "w" it writes a sector and prints W (or E on error). On "q" or a power
