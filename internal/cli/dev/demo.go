@@ -96,8 +96,9 @@ const (
 	demoMemory  = 160 << 20
 	// demoCounts is the value that the demo guest's counter must reach before its server is killed.
 	demoCounts = 20
-	// demoTimeout bounds each wait. The demo fails if it expires.
-	demoTimeout = 2 * time.Minute
+	// demoTimeout bounds each wait. The demo fails if it expires. On a busy host, an emulated guest can take
+	// more than two minutes to boot.
+	demoTimeout = 5 * time.Minute
 )
 
 func (d *demo) run(ctx context.Context) error {
