@@ -44,6 +44,9 @@ func TestCrashIsNoticed(t *testing.T) {
 				if want := (hypervisor.Status{State: hypervisor.Crashed, Reason: reason}); got != want {
 					t.Errorf("got %+v, %v; want %+v", got, err, want)
 				}
+				if reason == hypervisor.ByPanic {
+					checkUnannouncedCrashIsNotSaved(t, g)
+				}
 				_ = g.Resume(ctx) // QEMU refuses this after some crashes.
 				if now, err := g.Status(ctx); now != got {
 					t.Errorf("after an attempt to resume: got %+v, %v; want %+v", now, err, got)
@@ -51,6 +54,18 @@ func TestCrashIsNoticed(t *testing.T) {
 				checkOutputIsLogged(t, g)
 			})
 		}
+	}
+}
+
+// checkUnannouncedCrashIsNotSaved forgets the event of a crash, and then tries to save the guest.
+func checkUnannouncedCrashIsNotSaved(t *testing.T, g *guest) {
+	t.Helper()
+	g.monitor.crash.Store(nil)
+	if _, err := g.PrepareSave(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := g.Save(t.Context(), false); err == nil {
+		t.Error("the memory of a crashed guest was saved")
 	}
 }
 

@@ -156,8 +156,11 @@ func (s *saver) Save(ctx context.Context, keepRunning bool) (hypervisor.Saved, e
 }
 
 func (s *saver) save(ctx context.Context, memory *spoolReader, keepRunning bool) error {
-	if reason := s.monitor.crash.Load(); reason != nil {
-		return fmt.Errorf("the guest has crashed (%s)", *reason)
+	// Only a query finds every crash, because no event announces an internal error of KVM.
+	if now, err := s.run.Status(ctx); err != nil {
+		return err
+	} else if now.State == hypervisor.Crashed {
+		return fmt.Errorf("the guest has crashed (%s)", now.Reason)
 	}
 	if !keepRunning {
 		if err := errors.Join(s.migrator.setCapabilities(ctx, capability{liveSnapshotCap, false}), s.monitor.passFD(ctx, memory.file, memoryStream)); err != nil {
