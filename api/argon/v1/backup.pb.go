@@ -1107,7 +1107,8 @@ type BackupJob struct {
 	// The estimated time until the current phase ends.
 	Remaining *durationpb.Duration   `protobuf:"bytes,20,opt,name=remaining,proto3" json:"remaining,omitempty"`
 	Started   *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=started,proto3" json:"started,omitempty"`
-	Ended     *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=ended,proto3" json:"ended,omitempty"`
+	// For a job that is queued for another attempt, the end of the previous one.
+	Ended *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=ended,proto3" json:"ended,omitempty"`
 	// The outcome, or the error.
 	Result   string   `protobuf:"bytes,23,opt,name=result,proto3" json:"result,omitempty"`
 	Warnings []string `protobuf:"bytes,24,rep,name=warnings,proto3" json:"warnings,omitempty"`
@@ -1118,7 +1119,7 @@ type BackupJob struct {
 	ConsistencyDetail string              `protobuf:"bytes,27,opt,name=consistency_detail,json=consistencyDetail,proto3" json:"consistency_detail,omitempty"`
 	ReadBytes         uint64              `protobuf:"varint,28,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
 	UploadedBytes     uint64              `protobuf:"varint,29,opt,name=uploaded_bytes,json=uploadedBytes,proto3" json:"uploaded_bytes,omitempty"`
-	// Why a running job makes no progress.
+	// Why an active job makes no progress.
 	Problem string `protobuf:"bytes,30,opt,name=problem,proto3" json:"problem,omitempty"`
 	// Identifies the subject's definition at the time of the snapshots. A later attempt reuses the
 	// snapshots only if the definition is still the same.

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/backup/retention"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/imageops"
 	"github.com/argon-cluster/argon/internal/host/panics"
@@ -30,10 +31,21 @@ func (j *job) backUp(ctx context.Context) (result string, err error) {
 			result, err = j.withRepository(ctx, j.backUpOnce)
 			return err
 		})
-		if reasonOf(err) != ops.ReasonUnsuitable || j.spec.GetStartedBy() != scheduler || try == scheduledTries || j.pause(ctx, scheduledPause, err) != nil {
+		// The job keeps its slots while it waits for the target, because the jobs behind it would fail as well.
+		if !j.deservesRetry(err) || !isTargetError(err) || try == backups.Tries || j.pause(ctx, backups.RetryPause, err) != nil {
 			return result, err
 		}
 	}
+}
+
+// deservesRetry reports whether the job is a scheduled backup, and its failure may pass.
+func (j *job) deservesRetry(err error) bool {
+	return j.spec.GetType() == record.JobBackup && j.spec.GetStartedBy() == scheduler && reasonOf(err) == ops.ReasonUnsuitable
+}
+
+func isTargetError(err error) bool {
+	coded, ok := errors.AsType[*ops.Error](err)
+	return ok && coded.Detail.GetKind() == catalog.KindBackupTarget
 }
 
 func (j *job) backUpOnce(ctx context.Context) (string, error) {

@@ -36,8 +36,6 @@ const (
 	// The retry deadline is reset if a step ran for at least recoveredAfter before it failed. maxOutages
 	// limits the number of resets.
 	recoveredAfter, maxOutages = 2 * time.Minute, 5
-	// A scheduled backup is tried scheduledTries times, because nobody is there to start it again.
-	scheduledTries, scheduledPause = 3, 30 * time.Second
 
 	maxWarnings  = 100
 	maxTextBytes = 1000
@@ -227,6 +225,9 @@ func (j *job) report(ctx context.Context, cancel context.CancelCauseFunc) {
 }
 
 func (j *job) finish(ctx context.Context, result string, failure error) error {
+	if j.deservesRetry(failure) && !isTargetError(failure) && j.spec.GetAttempt() < backups.Tries {
+		return j.requeue(ctx, failure)
+	}
 	state, severity := record.JobSucceeded, argonv1.Severity_SEVERITY_INFO
 	if errors.Is(failure, errCanceled) {
 		state, result = record.JobCanceled, "canceled on request"
@@ -245,6 +246,15 @@ func (j *job) finish(ctx context.Context, result string, failure error) error {
 			record.FormatEnum(j.spec.GetType())+"-"+record.FormatEnum(state), backups.Describe(j.spec)+": "+result)
 	}
 	return err
+}
+
+// requeue gives up the job's slots until its next attempt, so that it does not delay other subjects.
+func (j *job) requeue(ctx context.Context, failure error) error {
+	j.setProblem(failure.Error())
+	return j.update(context.WithoutCancel(ctx), func(r *argonv1.BackupJob) {
+		r.State, r.ServerId, r.Ended = record.JobQueued, "", timestamppb.New(j.Now())
+		r.Progress, r.Remaining = nil, nil
+	})
 }
 
 // warnf adds a warning to the job, unless it has the warning already.

@@ -2,6 +2,7 @@ package backupjob
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"sync"
 	"testing"
@@ -11,7 +12,10 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/control/ops/backupops"
 )
 
 func TestRetry(t *testing.T) {
@@ -86,5 +90,31 @@ func TestHookDoesNotRunInANamesake(t *testing.T) {
 	err := j.runHook(t.Context(), removed, map[uint32]uint32{1: 1}, []string{"sync"})
 	if reasonOf(err) != ops.ReasonConflict {
 		t.Errorf("got %v, want a conflict", err)
+	}
+}
+
+func TestOnlyScheduledBackupsAreQueuedAgain(t *testing.T) {
+	ofSubject := ops.Errorf(ops.ReasonUnsuitable, "the hook failed")
+	ofTarget := backupops.TargetError(nil, nil, io.EOF)
+	for name, tc := range map[string]struct {
+		startedBy string
+		attempt   uint32
+		err       error
+		want      argonv1.BackupJobState
+	}{
+		"failed hook":        {scheduler, 1, ofSubject, record.JobQueued},
+		"last attempt":       {scheduler, backups.Tries, ofSubject, record.JobFailed},
+		"unreachable target": {scheduler, 1, ofTarget, record.JobFailed},
+		"manual backup":      {"alice", 1, ofSubject, record.JobFailed},
+	} {
+		t.Run(name, func(t *testing.T) {
+			spec := backups.NewJob(&argonv1.BackupJob{Type: record.JobBackup, Attempt: tc.attempt}, tc.startedBy, time.Now())
+			spec.State = record.JobRunning
+			j := jobWith(t, spec)
+			j.spec, j.id = spec, spec.GetMeta().GetId()
+			if err := j.finish(t.Context(), "", tc.err); err != nil || j.current().GetState() != tc.want {
+				t.Errorf("got %v, %v; want %v", j.current().GetState(), err, tc.want)
+			}
+		})
 	}
 }

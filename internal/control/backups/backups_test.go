@@ -94,6 +94,17 @@ func TestAssign(t *testing.T) {
 	expect(t, Assign(st, at(2)), commit, "db@b#2 second@b#2")
 }
 
+func TestJobWaitsForRetryWithoutSlots(t *testing.T) {
+	st := testState()
+	putJob(st, "broken", record.JobQueued).Ended = timestamppb.New(at(2))
+	putJob(st, "second", record.JobQueued)
+	putJob(st, "third", record.JobQueued)
+	name := func(j *argonv1.BackupJob) string { return j.GetSubject().GetName() }
+	expect(t, Assign(st, at(2)), name, "second third")
+	expect(t, Assign(st, at(2).Add(RetryPause)), name, "broken second")
+	expect(t, Assign(st, at(1)), name, "broken second") // The leader's clock is behind.
+}
+
 func TestDue(t *testing.T) {
 	for name, tc := range map[string]struct {
 		schedule string

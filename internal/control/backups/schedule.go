@@ -33,6 +33,8 @@ const (
 	// tenantJobs is the number of manual backups that one project may run on a target at once. They have
 	// their own slots, so that a tenant cannot delay a policy.
 	tenantJobs = 2
+	// A scheduled backup is tried Tries times, RetryPause apart, because nobody is there to start it again.
+	Tries, RetryPause = 3, 30 * time.Second
 )
 
 // NewJob gives a job its identity, and queues it.
@@ -202,6 +204,7 @@ func slotsOf(st *catalog.State, j *argonv1.BackupJob) []slot {
 // another server.
 func Assign(st *catalog.State, now time.Time) (assigned []*argonv1.BackupJob) {
 	taken, load := map[slot]int{}, map[string]int{}
+	full := func(s slot) bool { return taken[s] >= s.limit }
 	jobs := Jobs(st)
 	for _, state := range []argonv1.BackupJobState{record.JobRunning, record.JobQueued} {
 		for _, j := range jobs {
@@ -209,7 +212,7 @@ func Assign(st *catalog.State, now time.Time) (assigned []*argonv1.BackupJob) {
 				continue
 			}
 			slots := slotsOf(st, j)
-			if state == record.JobQueued && slices.ContainsFunc(slots, func(s slot) bool { return taken[s] >= s.limit }) {
+			if state == record.JobQueued && (awaitsRetry(j, now) || slices.ContainsFunc(slots, full)) {
 				continue
 			}
 			for _, s := range slots {
@@ -218,6 +221,7 @@ func Assign(st *catalog.State, now time.Time) (assigned []*argonv1.BackupJob) {
 			if !mayRunJobs(st, st.Servers.Get(j.GetServerId())) {
 				j = proto.CloneOf(j)
 				j.State, j.Attempt, j.Started = record.JobRunning, j.GetAttempt()+1, cmp.Or(j.GetStarted(), timestamppb.New(now))
+				j.Ended, j.Problem = nil, ""
 				if j.ServerId = bestServer(st, j, load); j.GetServerId() != "" {
 					assigned = append(assigned, j)
 				}
@@ -226,6 +230,11 @@ func Assign(st *catalog.State, now time.Time) (assigned []*argonv1.BackupJob) {
 		}
 	}
 	return assigned
+}
+
+// awaitsRetry reports whether the previous attempt of a queued job has failed only a moment ago.
+func awaitsRetry(j *argonv1.BackupJob, now time.Time) bool {
+	return j.GetEnded() != nil && !j.GetCancelRequested() && now.Sub(j.GetEnded().AsTime()).Abs() < RetryPause
 }
 
 // mayRunJobs reports whether a server is alive and may hold a repository's key (invariant A3).

@@ -96,18 +96,21 @@ func Open(ctx context.Context, p *ops.Parts, t *argonv1.BackupTarget) (r *repo.R
 
 // TargetError converts an error from a repository to an API error. err may be nil.
 func TargetError(p *ops.Parts, t *argonv1.BackupTarget, err error) error {
-	name := t.GetMeta().GetName()
+	reason, advice := ops.ReasonUnsuitable, ""
 	switch _, coded := errors.AsType[*ops.Error](err); {
 	case err == nil, coded, errors.Is(err, context.Canceled):
 		return err
 	case errors.Is(err, repo.ErrDamaged):
-		return ops.Errorf(ops.ReasonDamaged, "backup target %s: %w", name, err)
+		reason = ops.ReasonDamaged
 	case errors.Is(err, backend.ErrFull):
-		return ops.Errorf(ops.ReasonNoCapacity, "backup target %s: %w: add space, or remove backups and prune", name, err)
+		reason, advice = ops.ReasonNoCapacity, ": add space, or remove backups and prune"
 	case errors.Is(err, repo.ErrNoRepository) && target.IsDirectory(t.GetSpec()):
-		return ops.Errorf(ops.ReasonUnsuitable, "backup target %s: %w: check that the directory is mounted on server %s", name, err, ops.ServerName(p.View.State(), p.ServerID))
+		advice = ": check that the directory is mounted on server " + ops.ServerName(p.View.State(), p.ServerID)
 	}
-	return ops.Errorf(ops.ReasonUnsuitable, "backup target %s: %w", name, err)
+	name := t.GetMeta().GetName()
+	failure := ops.Errorf(reason, "backup target %s: %w%s", name, err, advice)
+	failure.Detail.Kind, failure.Detail.Name = catalog.KindBackupTarget, name
+	return failure
 }
 
 // withRepository calls use with a target's repository, and bounds its duration.
