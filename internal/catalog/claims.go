@@ -88,7 +88,7 @@ func machineClaims() claims[*argonv1.Machine] {
 			if m.GetInstanceOf() != nil {
 				return nil // A singleton's instance has the name of its app.
 			}
-			return []string{namesakeKey(KindApp, m.GetMeta())}
+			return []string{nameKey(KindApp, record.QualifiedName(m))}
 		},
 	}
 }
@@ -96,13 +96,8 @@ func machineClaims() claims[*argonv1.Machine] {
 // appClaims keeps an app from taking a machine's name, since both share one namespace in networks.
 func appClaims() claims[*argonv1.App] {
 	return claims[*argonv1.App]{
-		excludes: func(g *argonv1.App) []string { return []string{namesakeKey(KindMachine, g.GetMeta())} },
+		excludes: func(g *argonv1.App) []string { return []string{nameKey(KindMachine, record.QualifiedName(g))} },
 	}
-}
-
-// namesakeKey returns the key that reserves a record's name for a record of another kind.
-func namesakeKey(kind string, meta *argonv1.Meta) string {
-	return nameKey(kind, record.Qualify(meta.GetProject(), meta.GetName()))
 }
 
 // floatingIPClaims makes floating IPs unique. A server answers for a floating IP on every network

@@ -148,10 +148,7 @@ func show(f protoreflect.FieldDescriptor, v protoreflect.Value, there bool) stri
 func formatValue(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 	switch {
 	case f.Kind() == protoreflect.EnumKind:
-		if value := f.Enum().Values().ByNumber(v.Enum()); value != nil {
-			return enumWord(value)
-		}
-		return v.String() // A newer server may know more values.
+		return fmt.Sprint(encodeValue(f, v))
 	case f.Kind() == protoreflect.Uint64Kind && strings.Contains(string(f.Name()), "bytes"):
 		return humanize.IBytes(v.Uint())
 	case f.Message() == nil:

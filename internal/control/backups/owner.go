@@ -95,14 +95,16 @@ func MountedNames(st *catalog.State, g *argonv1.App) (names []string) {
 // are gone because of a drain or a scale-down, since they get their data back when they return.
 func mountedVolumes(st *catalog.State, g *argonv1.App, mount *argonv1.AppVolume) (list []*argonv1.Volume) {
 	for _, v := range apps.MountedVolumes(st, g, mount) {
-		ofMachine := slices.ContainsFunc(slices.Collect(st.MachinesOf(v.GetMeta().GetId())), func(m *argonv1.Machine) bool {
-			return m.GetInstanceOf() == nil
-		})
-		if !apps.PerInstance(mount) || isUserVolume(v) && !ofMachine {
+		if !apps.PerInstance(mount) || isUserVolume(v) && !isMachineDisk(st, v) {
 			list = append(list, v)
 		}
 	}
 	return list
+}
+
+func isMachineDisk(st *catalog.State, v *argonv1.Volume) bool {
+	users := slices.Collect(st.MachinesOf(v.GetMeta().GetId()))
+	return slices.ContainsFunc(users, func(m *argonv1.Machine) bool { return m.GetInstanceOf() == nil })
 }
 
 func isService(g *argonv1.App) bool { return g.GetSpec().GetJob() == nil }

@@ -94,18 +94,22 @@ func Numbers(st *catalog.State, g *argonv1.App, count int) (numbers []uint32) {
 	return numbers[:count]
 }
 
-// freeNumbers hands out an app's instance numbers: first those that have volumes, and then the lowest.
+// freeNumbers chooses an app's instance numbers: first those that have volumes, and then the lowest.
 type freeNumbers struct {
 	taken       map[uint32]bool
 	withVolumes func() []uint32 // in ascending order
+	skipped     int             // This many numbers at the start of withVolumes are taken.
 	lowest      uint32          // All lower numbers are taken.
 }
 
 func newFreeNumbers(st *catalog.State, g *argonv1.App) *freeNumbers {
 	return &freeNumbers{taken: map[uint32]bool{0: true}, withVolumes: sync.OnceValue(func() (numbers []uint32) {
 		for _, mount := range g.GetSpec().GetVolumes() {
+			if !PerInstance(mount) {
+				continue
+			}
 			for n := range MountedVolumes(st, g, mount) {
-				if PerInstance(mount) && n <= MaxInstances {
+				if n <= MaxInstances {
 					numbers = append(numbers, n)
 				}
 			}
@@ -121,9 +125,13 @@ func (f *freeNumbers) take(suitable func(uint32) bool) uint32 {
 	for f.taken[f.lowest] {
 		f.lowest++
 	}
+	preferred := f.withVolumes()[f.skipped:]
+	for len(preferred) > 0 && f.taken[preferred[0]] {
+		preferred, f.skipped = preferred[1:], f.skipped+1
+	}
 	n := f.lowest
-	if i := slices.IndexFunc(f.withVolumes(), usable); i >= 0 {
-		n = f.withVolumes()[i]
+	if i := slices.IndexFunc(preferred, usable); i >= 0 {
+		n = preferred[i]
 	}
 	for !usable(n) {
 		n++
