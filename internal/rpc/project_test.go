@@ -321,6 +321,21 @@ func TestSystemUUIDIsUniqueInItsProject(t *testing.T) {
 	w.root.in("lab").ok("CreateMachine", newMachine, "a", spec)
 }
 
+func TestSetMachineVersion(t *testing.T) {
+	w := newTenants(t)
+	w.changeServer("A", func(s *argonv1.Server) { s.Qemu = &argonv1.QemuSupport{MachineVersions: []string{"9.2", "7.2", "2.9"}} })
+	w.root.ok("CreateMachine", newMachine, "m", "")
+	const set = `{"name": "m", "machineVersion": %q}`
+	for version, problem := range map[string]string{"2.9": "7.2 or later", "7.2,x=y": "invalid", "10.0": "no server"} {
+		w.root.fails(problem, "SetMachine", set, version)
+	}
+	for _, version := range []string{"7.2", ""} {
+		if got := w.root.ok("SetMachine", set, version).get("machineVersion"); got != version {
+			t.Errorf("got version %q, want %q", got, version)
+		}
+	}
+}
+
 func TestMachineCannotStartWithWithdrawnGrant(t *testing.T) {
 	w := newTenants(t)
 	editor, admin := w.member("editor", authz.Editor, "shop"), w.root.in("shop")

@@ -1641,10 +1641,11 @@ type SetMachineRequest struct {
 	// the request fails, none is created. Like other attached volumes, they are kept when the machine
 	// is removed.
 	CreateDisks []*NewDisk `protobuf:"bytes,31,rep,name=create_disks,json=createDisks,proto3" json:"create_disks,omitempty"`
-	// Clear Machine.machine_version, so that the next start pins the newest version that all servers support.
-	UpgradeMachineType bool `protobuf:"varint,32,opt,name=upgrade_machine_type,json=upgradeMachineType,proto3" json:"upgrade_machine_type,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Set Machine.machine_version, which applies from the next start. An empty value makes that start pin the newest
+	// version that all servers support.
+	MachineVersion *string `protobuf:"bytes,33,opt,name=machine_version,json=machineVersion,proto3,oneof" json:"machine_version,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SetMachineRequest) Reset() {
@@ -1831,11 +1832,11 @@ func (x *SetMachineRequest) GetCreateDisks() []*NewDisk {
 	return nil
 }
 
-func (x *SetMachineRequest) GetUpgradeMachineType() bool {
-	if x != nil {
-		return x.UpgradeMachineType
+func (x *SetMachineRequest) GetMachineVersion() string {
+	if x != nil && x.MachineVersion != nil {
+		return *x.MachineVersion
 	}
-	return false
+	return ""
 }
 
 type SetMachineResponse struct {
@@ -4170,7 +4171,7 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x13CopyMachineResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\x12$\n" +
-	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xdb\a\n" +
+	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xf1\a\n" +
 	"\x11SetMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12;\n" +
@@ -4195,12 +4196,13 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\feject_floppy\x18\x13 \x01(\bR\vejectFloppy\x12\x1a\n" +
 	"\breplicas\x18\x1e \x01(\rR\breplicas\x124\n" +
 	"\x13deletion_protection\x18\x14 \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x124\n" +
-	"\fcreate_disks\x18\x1f \x03(\v2\x11.argon.v1.NewDiskR\vcreateDisks\x120\n" +
-	"\x14upgrade_machine_type\x18  \x01(\bR\x12upgradeMachineType\x1a9\n" +
+	"\fcreate_disks\x18\x1f \x03(\v2\x11.argon.v1.NewDiskR\vcreateDisks\x12,\n" +
+	"\x0fmachine_version\x18! \x01(\tH\x01R\x0emachineVersion\x88\x01\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
-	"\x14_deletion_protection\"n\n" +
+	"\x14_deletion_protectionB\x12\n" +
+	"\x10_machine_versionJ\x04\b \x10!\"n\n" +
 	"\x12SetMachineResponse\x12/\n" +
 	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12'\n" +
 	"\x0fpending_restart\x18\x02 \x03(\tR\x0ependingRestart\"N\n" +

@@ -38,8 +38,8 @@ func VersionRank(version string) int {
 	return major*100 + minor
 }
 
-// oldestQEMU is the oldest supported release. A server that reports an older one does not hold back the others.
-const oldestQEMU = "7.2"
+// OldestQEMU is the oldest supported release. A server that reports an older one does not hold back the others.
+const OldestQEMU = "7.2"
 
 // CommonMachineVersion returns the given server's newest version that is not too new for any compute server, or "" if
 // there is none. It ignores the servers whose versions are unknown.
@@ -47,7 +47,7 @@ func CommonMachineVersion(on *argonv1.Server, servers iter.Seq[*argonv1.Server])
 	shared := slices.Clone(on.GetQemu().GetMachineVersions())
 	for s := range servers {
 		if versions := s.GetQemu().GetMachineVersions(); len(versions) > 0 && HasRole(s, RoleCompute) {
-			limit := max(VersionRank(versions[0]), VersionRank(oldestQEMU))
+			limit := max(VersionRank(versions[0]), VersionRank(OldestQEMU))
 			shared = slices.DeleteFunc(shared, func(v string) bool { return VersionRank(v) > limit })
 		}
 	}

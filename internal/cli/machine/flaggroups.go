@@ -16,7 +16,7 @@ var flagGroups = []command.FlagGroup{
 	{Title: "Architecture and hypervisor", Flags: []string{"arch", "hypervisor", "xen-mode"}},
 	{Title: "Virtual hardware", Flags: []string{
 		"hardware", "chipset", "disk-bus", "iothreads", "nic", "screen", "pointer", "keyboard", "clock",
-		"watchdog", "hyper-v", "system-uuid", "upgrade-machine-type", "host-device",
+		"watchdog", "hyper-v", "system-uuid", "machine-version", "host-device",
 	}},
 	{Title: "Resource limits", Flags: []string{"cpu-cap", "cpu-weight", "disk-iops", "disk-rate", "network-rate"}},
 	{Title: "Placement and failover", Flags: []string{"on", "on-label", "affinity", "anti-affinity", "priority", "pin", "may-move", "on-failure"}},

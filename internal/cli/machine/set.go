@@ -55,8 +55,14 @@ A configuration that no server could provide is rejected.`,
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
 	completion.Flag(sess, cmd, "network", completion.NetworkNames)
 	flags.Uint32Var(&req.Replicas, "replicas", 0, "number of replicas of the volumes created with the machine, and of its checkpoints: 1, 2 or 3")
-	flags.BoolVar(&req.UpgradeMachineType, "upgrade-machine-type", false,
-		"use the newest QEMU machine type that all servers support, from the next start")
+	flags.Func("machine-version", "`VERSION` of QEMU's machine type from the next start, such as 9.2, or newest",
+		func(version string) error {
+			if version == "newest" {
+				version = ""
+			}
+			req.MachineVersion = &version
+			return nil
+		})
 	flags.Int64Var(&req.Revision, "revision", 0, "fail if the machine has changed since this revision, as shown by 'argon machine show'")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req.Spec, req.UpdateMask, err = spec.read(cmd); err != nil {
@@ -71,7 +77,7 @@ A configuration that no server could provide is rejected.`,
 		if err := cliflag.CheckChangedReplicas(&req.Replicas)(cmd, nil); err != nil {
 			return err
 		}
-		changes := req.GetReplicas() > 0 || req.GetUpgradeMachineType() || len(req.GetUpdateMask().GetPaths()) > 0
+		changes := req.GetReplicas() > 0 || req.MachineVersion != nil || len(req.GetUpdateMask().GetPaths()) > 0
 		if !changes && !slices.ContainsFunc(partFlagNames, flags.Changed) {
 			return command.Usagef(cmd, "nothing to change: specify at least one flag")
 		}

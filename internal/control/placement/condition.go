@@ -87,7 +87,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	}
 	if v := d.MachineVersion; v != "" {
 		add(fmt.Errorf("no available server's QEMU has version %s of the machine type: "+
-			"upgrade QEMU, or use --upgrade-machine-type", v),
+			"upgrade QEMU, or use --machine-version newest", v),
 			func(s *argonv1.Server) bool { return record.MachineVersionFits(v, s) == nil })
 	}
 	if d.NoXen {

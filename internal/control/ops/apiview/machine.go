@@ -41,8 +41,12 @@ func PendingRestart(old, now *argonv1.Machine) []string {
 	if old.GetSpec().GetMemoryBytes() != now.GetSpec().GetMemoryBytes() {
 		later = append(later, fmt.Sprintf("%s of memory instead of %s", humanize.IBytes(now.GetSpec().GetMemoryBytes()), humanize.IBytes(old.GetSpec().GetMemoryBytes())))
 	}
-	if now.GetMachineVersion() == "" && record.MachineVersion(old.GetStatus().GetMachineType()) != "" {
+	switch running, next := record.MachineVersion(old.GetStatus().GetMachineType()), now.GetMachineVersion(); {
+	case running == "" || running == next:
+	case next == "":
 		later = append(later, "the newest machine type")
+	default:
+		later = append(later, fmt.Sprintf("machine version %s instead of %s", next, running))
 	}
 	switch had, has := old.GetSpec().GetCloudInit() != nil, now.GetSpec().GetCloudInit() != nil; {
 	case had && !has:

@@ -38,6 +38,10 @@ func TestMachineViewProblems(t *testing.T) {
 	if next := Machine(st, m).GetPendingRestart(); !slices.Contains(next, "the newest machine type") {
 		t.Errorf("pending restart = %q, want the upgrade of the machine type", next)
 	}
+	m.MachineVersion = "9.2"
+	if next := Machine(st, m).GetPendingRestart(); !slices.Contains(next, "machine version 9.2 instead of 7.2") {
+		t.Errorf("pending restart = %q, want the change of the machine version", next)
+	}
 	m.Assignment.ServerId = ""
 	if next := Machine(st, m).GetPendingRestart(); len(next) > 0 {
 		t.Errorf("stopped machine has changes pending a restart: %q", next)

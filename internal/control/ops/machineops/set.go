@@ -76,8 +76,10 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 		return nil, err
 	}
 	ops.SetProtection(m.GetMeta(), req.DeletionProtection)
-	if req.GetUpgradeMachineType() {
-		m.MachineVersion = ""
+	if req.MachineVersion != nil {
+		if err := setMachineVersion(st, m, req.GetMachineVersion()); err != nil {
+			return nil, err
+		}
 	}
 	if to := req.GetNewName(); to != "" && to != name {
 		if err := ops.CheckRenamable(st, catalog.KindMachine, m.GetMeta()); err != nil {
@@ -99,6 +101,22 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 		return later, nil
 	}
 	return later, checkPlaceable(p.Ledgers.Of(st), m)
+}
+
+// setMachineVersion pins a machine to a version of its machine type, or unpins it if the version is "".
+func setMachineVersion(st *catalog.State, m *argonv1.Machine, version string) error {
+	about := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
+	switch {
+	case !hardware.HasSMBIOS(m.GetSpec().GetModel()):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: only x86-64 machines in QEMU have a machine version", about)
+	case version == "":
+	case !record.IsMachineVersion(version) || record.VersionRank(version) < record.VersionRank(record.OldestQEMU):
+		return ops.Invalidf("%s: invalid machine version %.20q (want %s or later)", about, version, record.OldestQEMU)
+	case !record.CanPin(version, "", st.Servers.Values()):
+		return ops.Errorf(ops.ReasonUnsuitable, "%s: no server's QEMU has machine version %s: choose an older one", about, version)
+	}
+	m.MachineVersion = version
+	return nil
 }
 
 // checkResize returns an error if a running machine would grow beyond the free capacity of its

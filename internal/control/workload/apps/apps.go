@@ -94,7 +94,7 @@ func Numbers(st *catalog.State, g *argonv1.App, count int) (numbers []uint32) {
 	return numbers[:count]
 }
 
-// freeNumbers chooses an app's instance numbers: first those that have volumes, and then the lowest.
+// freeNumbers hands out an app's instance numbers: first the numbers with volumes, and then the lowest.
 type freeNumbers struct {
 	taken       map[uint32]bool
 	withVolumes func() []uint32 // in ascending order

@@ -27,14 +27,20 @@ export function editHardware(m: Live<"machine">) {
         hint: "The action when the guest panics or its watchdog expires.",
         value: Object.keys(watchdogs).find((word) => watchdogs[word] === model?.watchdog),
       },
-      upgrade: { label: "Upgrade the machine type at the next start", type: "checkbox", flag: "upgrade-machine-type" },
+      version: {
+        label: "Machine version",
+        flag: "machine-version",
+        hint: "The version of QEMU's virtual hardware, from the next start.",
+        suggestions: () => ["newest"],
+        value: m.record.machineVersion || "newest",
+      },
     },
     request: (v, { changed }) => ({
       name: m.name,
       revision: m.meta.revision,
       spec: { model: { cpuType: v.cpu_type, watchdog: watchdogs[v.watchdog] } },
-      updateMask: { paths: changed.filter((name) => name !== "upgrade").map((name) => `model.${name}`) },
-      upgradeMachineType: Boolean(v.upgrade),
+      updateMask: { paths: changed.filter((name) => name !== "version").map((name) => `model.${name}`) },
+      machineVersion: changed.includes("version") ? v.version.replace(/^newest$/, "") : undefined,
     }),
   });
 }
