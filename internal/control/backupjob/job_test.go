@@ -64,7 +64,7 @@ func jobWith(t *testing.T, records ...catalog.Record) *job {
 			t.Fatal(err)
 		}
 	}
-	return &job{Parts: &ops.Parts{Store: store, View: view}}
+	return &job{Parts: &ops.Parts{Store: store, View: view, Now: time.Now, Log: slog.New(slog.DiscardHandler)}}
 }
 
 func TestRuleNeedsItsNetworkAndAFreeName(t *testing.T) {
