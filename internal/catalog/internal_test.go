@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -108,6 +109,16 @@ func TestTimeout(t *testing.T) {
 	for failures, want := range map[int]time.Duration{1: watchIdleTimeout, 2: 2 * watchIdleTimeout, 4: requestTimeout, 1 << 40: requestTimeout} {
 		if got := pageTimeout(failures); got != want {
 			t.Errorf("pageTimeout(%d) = %s, want %s", failures, got, want)
+		}
+	}
+}
+
+func TestTimeoutsGrowWithTheLease(t *testing.T) {
+	for lease, want := range map[time.Duration]time.Duration{5 * time.Second: 2, time.Minute: 14, time.Hour: 20} {
+		st := NewState()
+		st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{Lease: durationpb.New(lease)}}
+		if got := st.timeout(2 * time.Second); got != want*time.Second {
+			t.Errorf("with a lease of %v, 2s becomes %v, want %ds", lease, got, want)
 		}
 	}
 }

@@ -53,7 +53,7 @@ func (l *launcher) hardwareOn(
 		}
 		switch {
 		case accel == hypervisor.KVM && isPC:
-			record.SetKVMProcessor(h, record.CPUSettings(model, st.Cluster.GetSettings()), here, st.Servers.Values())
+			record.SetKVMProcessor(h, model, st.Cluster.GetSettings(), here, st.Servers.Values())
 		case accel == hypervisor.KVM, accel == hypervisor.Xen:
 			record.SetProcessor(h, argonv1.CpuLevel_CPU_LEVEL_HOST, here)
 		}

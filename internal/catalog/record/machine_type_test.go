@@ -38,17 +38,18 @@ func TestCommonMachineVersion(t *testing.T) {
 
 func TestKVMProcessor(t *testing.T) {
 	const v2, v3 = argonv1.CpuLevel_CPU_LEVEL_V2, argonv1.CpuLevel_CPU_LEVEL_V3
-	here := qemuServer("Intel", v3, "smep smap spec-ctrl xsavec vmx", "")
+	here := qemuServer("Intel", v3, "smep smap spec-ctrl xsavec vmx vmx-ept", "")
 	older, amd := qemuServer("Intel", v2, "smep spec-ctrl vmx", ""), qemuServer("AMD", v3, "smep", "")
 	servers := slices.Values([]*argonv1.Server{here, older, amd})
 	for _, tc := range []struct{ cpuType, features, refusal string }{
 		{"", "smep spec-ctrl", ""},
 		{"v3", "smep smap spec-ctrl xsavec", "CPU level v3"},
 		{"EPYC-Rome", "", "CPU level v3"},
-		{NestedCPUType, "smep smap spec-ctrl xsavec", "smap, xsavec"},
+		{"host", "smep smap spec-ctrl xsavec", "smap, xsavec,"},
+		{NestedCPUType, "smep smap spec-ctrl xsavec vmx vmx-ept", "smap, xsavec, vmx-ept,"},
 	} {
 		h := &argonv1.Hardware{}
-		SetKVMProcessor(h, CPUSettings(&argonv1.Model{CpuType: tc.cpuType}, nil), here, servers)
+		SetKVMProcessor(h, &argonv1.Model{CpuType: tc.cpuType}, nil, here, servers)
 		if got := strings.Join(h.GetCpuFeatures(), " "); got != tc.features {
 			t.Errorf("CPU type %q has the features %q, want %q", tc.cpuType, got, tc.features)
 		}
@@ -68,8 +69,23 @@ func TestConfinedServerCannotRemoveDefenses(t *testing.T) {
 	const v2 = argonv1.CpuLevel_CPU_LEVEL_V2
 	here, liar, h := qemuServer("Intel", v2, "smep spec-ctrl aes", ""), qemuServer("Intel", v2, "", ""), &argonv1.Hardware{}
 	SetRole(liar, RoleVote, false)
-	SetKVMProcessor(h, nil, here, slices.Values([]*argonv1.Server{here, liar}))
+	SetKVMProcessor(h, nil, nil, here, slices.Values([]*argonv1.Server{here, liar}))
 	if got := strings.Join(h.GetCpuFeatures(), " "); got != "smep spec-ctrl" {
 		t.Errorf("got the features %q", got)
+	}
+}
+
+func TestMissingDefenses(t *testing.T) {
+	const v2 = argonv1.CpuLevel_CPU_LEVEL_V2
+	patched, unpatched := qemuServer("Intel", v2, "smep md-clear aes", ""), qemuServer("Intel", v2, "smep", "")
+	confined, amd := qemuServer("Intel", v2, "", ""), qemuServer("AMD", v2, "smep ibpb", "")
+	SetRole(confined, RoleVote, false)
+	servers := []*argonv1.Server{unpatched, patched, confined, amd}
+	if got := MissingDefenses(&argonv1.Settings{CpuLevel: cpuLevelHost}, servers); len(got) > 0 {
+		t.Errorf("guests with their host's CPU lack %v", got)
+	}
+	got := MissingDefenses(nil, servers)
+	if len(got) != 1 || !slices.Equal(got[unpatched], []string{"md-clear"}) {
+		t.Errorf("got %v, want only md-clear of the unpatched server", got)
 	}
 }

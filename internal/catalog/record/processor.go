@@ -78,6 +78,11 @@ const (
 	essentialFeatures = "smep smap rdrand spec-ctrl stibp ssbd md-clear ibpb amd-ssbd virt-ssbd"
 	// nestingFeatures are only reported. Guests get them through NestedCPUType.
 	nestingFeatures = "vmx svm"
+	// nestingAssists are the parts of VMX and SVM that depend on a server's kernel, firmware or module parameters, and so
+	// can differ between processors of the same name.
+	nestingAssists = `vmx-ept vmx-eptad vmx-vpid vmx-unrestricted-guest vmx-flexpriority vmx-apicv-xapic vmx-apicv-x2apic
+		vmx-apicv-register vmx-apicv-vid vmx-posted-intr vmx-shadow-vmcs vmx-pml vmx-preemption-timer vmx-tsc-scaling
+		vmx-vmfunc npt nrip-save lbrv tsc-scale pause-filter pfthreshold flushbyasid v-vmsave-vmload vgif vnmi`
 )
 
 // OptionalCPUFeatures returns the features that a guest of a CPU level gets if all servers have them.
@@ -91,7 +96,7 @@ func OptionalCPUFeatures(level argonv1.CpuLevel) []string {
 
 // ReportedCPUFeatures returns the features that QemuSupport.cpu_features may list.
 func ReportedCPUFeatures() []string {
-	return append(OptionalCPUFeatures(MaxCPULevel), strings.Fields(nestingFeatures)...)
+	return append(OptionalCPUFeatures(MaxCPULevel), strings.Fields(nestingFeatures+" "+nestingAssists)...)
 }
 
 // SupportsNesting reports whether a server's KVM guests can run their own hypervisor.
@@ -138,11 +143,15 @@ func SetProcessor(h *argonv1.Hardware, p argonv1.CpuLevel, on *argonv1.Server) {
 
 // SetKVMProcessor sets the CPU fields of h for an x86-64 KVM guest that starts on the given server. A guest with a
 // CPU level also gets the optional features that all servers of that level share.
-func SetKVMProcessor(h *argonv1.Hardware, s *argonv1.Settings, on *argonv1.Server, servers iter.Seq[*argonv1.Server]) {
+func SetKVMProcessor(h *argonv1.Hardware, m *argonv1.Model, cluster *argonv1.Settings, on *argonv1.Server, servers iter.Seq[*argonv1.Server]) {
+	s := CPUSettings(m, cluster)
 	SetProcessor(h, EffectiveCPULevel(s, servers), on)
 	h.CpuModel, h.CpuVendor = s.GetCpuModel(), on.GetQemu().GetCpuVendor()
 	switch {
 	case h.GetCpuModel() != "":
+		return
+	case WantsNesting(m):
+		h.CpuFeatures = common(ReportedCPUFeatures(), on.GetQemu().GetCpuFeatures())
 		return
 	case h.GetCpuLevel() == cpuLevelHost: // Processors with the same name can differ in their microcode.
 		h.CpuFeatures = common(OptionalCPUFeatures(MaxCPULevel), on.GetQemu().GetCpuFeatures())
@@ -160,6 +169,28 @@ func SetKVMProcessor(h *argonv1.Hardware, s *argonv1.Settings, on *argonv1.Serve
 		}
 		h.CpuFeatures = common(h.GetCpuFeatures(), has)
 	}
+}
+
+// MissingDefenses returns the essential CPU features that guests with the cluster's CPU type lack, by the KVM server
+// that is the cause. It omits the features that no server of the same vendor has.
+func MissingDefenses(cluster *argonv1.Settings, servers []*argonv1.Server) map[*argonv1.Server][]string {
+	level := ConfiguredCPULevel(cluster)
+	if cluster.GetCpuModel() != "" || level == cpuLevelHost {
+		return nil
+	}
+	essential, offered := strings.Fields(essentialFeatures), map[string][]string{} // by vendor
+	for _, s := range servers {
+		vendor := s.GetQemu().GetCpuVendor()
+		offered[vendor] = common(essential, slices.Concat(offered[vendor], s.GetQemu().GetCpuFeatures()))
+	}
+	missing := map[*argonv1.Server][]string{}
+	for _, s := range servers {
+		list := without(offered[s.GetQemu().GetCpuVendor()], s.GetQemu().GetCpuFeatures())
+		if len(list) > 0 && !Confined(s) && !ProcessorBelow(s, level) {
+			missing[s] = list
+		}
+	}
+	return missing
 }
 
 // common returns the elements of list that are also in other.

@@ -28,7 +28,7 @@ func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
 	if name := s.Machine + s.MachineVersion; strings.ContainsAny(name, "=,") {
 		return nil, fmt.Errorf("invalid machine type %.64q", name)
 	}
-	if err := checkCPUFeatures(s.CPUFeatures); err != nil {
+	if err := checkCPUFeatures(s); err != nil {
 		return nil, err
 	}
 	b := boardOf(s)

@@ -56,10 +56,10 @@ var levels = []struct {
 // processor returns the CPU model and its features under KVM. For a microarchitecture level, features that the
 // host lacks are omitted. For a named CPU model, a missing feature prevents the guest from starting.
 func processor(s hypervisor.Spec) string {
-	switch isHost := s.Processor == hypervisor.HostProcessor || s.Processor == "host"; {
-	case isHost && s.Model.Nested:
+	switch {
+	case hasHostCPU(s) && s.Model.Nested:
 		return "host"
-	case isHost:
+	case hasHostCPU(s):
 		return "host,-vmx,-svm"
 	}
 	var features []string
@@ -71,11 +71,18 @@ func processor(s hypervisor.Spec) string {
 	return escape(string(s.Processor)) + ",enforce,-vmx,-svm"
 }
 
+func hasHostCPU(s hypervisor.Spec) bool {
+	return s.Processor == hypervisor.HostProcessor || s.Processor == "host"
+}
+
 // checkCPUFeatures rejects a feature that is not optional. The list can come from another server, and QEMU would
 // accept any CPU property in it.
-func checkCPUFeatures(features []string) error {
+func checkCPUFeatures(s hypervisor.Spec) error {
+	if hasHostCPU(s) {
+		return nil // QEMU does not get the list.
+	}
 	known := record.OptionalCPUFeatures(record.MaxCPULevel)
-	for _, feature := range features {
+	for _, feature := range s.CPUFeatures {
 		if !slices.Contains(known, feature) {
 			return fmt.Errorf("invalid CPU feature %.64q", feature)
 		}

@@ -2,6 +2,7 @@ package qemu
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -41,8 +42,13 @@ func TestParseSupport(t *testing.T) {
 // The CPU features of a migrating guest come from another server.
 func TestCPUFeaturesCannotSetOptions(t *testing.T) {
 	for feature, valid := range map[string]bool{"smep": true, "vmx": false, "smep,pmu=on": false} {
-		if _, err := commandLine(hypervisor.Spec{CPUFeatures: []string{feature}}, false); (err == nil) != valid {
+		s := hypervisor.Spec{Acceleration: hypervisor.KVM, Processor: hypervisor.V2, CPUFeatures: []string{feature}}
+		if _, err := commandLine(s, false); (err == nil) != valid {
 			t.Errorf("feature %q: got error %v, want valid=%v", feature, err, valid)
+		}
+		s.Processor = hypervisor.HostProcessor
+		if args, err := commandLine(s, false); err != nil || !slices.Contains(args, "host,-vmx,-svm") {
+			t.Errorf("feature %q with the host's CPU: got %q, %v", feature, args, err)
 		}
 	}
 }

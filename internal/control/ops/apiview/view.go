@@ -155,9 +155,7 @@ func CatalogWarnings(c *argonv1.CatalogUsage) []string {
 // because such a server lowers the level for all machines.
 func processorWarnings(st *catalog.State) []*argonv1.Hint {
 	set, newest := record.ConfiguredCPULevel(st.Cluster.GetSettings()), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
-	hosts := slices.DeleteFunc(ops.SortedRecords(&st.Servers), func(s *argonv1.Server) bool {
-		return s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || record.LacksRole(s, record.RoleCompute)
-	})
+	hosts := kvmHosts(st)
 	below := func(level argonv1.CpuLevel) string {
 		var names []string
 		for _, s := range hosts {
@@ -184,6 +182,25 @@ func processorWarnings(st *catalog.State) []*argonv1.Hint {
 	text := fmt.Sprintf("machines are limited to CPU level %s because server %s has older CPUs than the others",
 		record.FormatEnum(record.EffectiveCPULevel(nil, slices.Values(hosts))), older)
 	return []*argonv1.Hint{record.Hint(text, ops.RemedyWith(ops.ActionSetCPULevel, "cluster", "", record.FormatEnum(newest)))}
+}
+
+// defenseWarnings names the servers whose CPUs keep the guests of other servers from defending themselves.
+func defenseWarnings(st *catalog.State) (w []Warning) {
+	hosts := kvmHosts(st)
+	missing := record.MissingDefenses(st.Cluster.GetSettings(), hosts)
+	for _, s := range hosts {
+		if features := strings.Join(missing[s], ", "); features != "" {
+			w = append(w, About("cpu-features", s, record.Hintf("machines start without the CPU's security features %s, "+
+				"because server %s lacks them: update its microcode and kernel", features, s.GetMeta().GetName())))
+		}
+	}
+	return w
+}
+
+func kvmHosts(st *catalog.State) []*argonv1.Server {
+	return slices.DeleteFunc(ops.SortedRecords(&st.Servers), func(s *argonv1.Server) bool {
+		return s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || record.LacksRole(s, record.RoleCompute)
+	})
 }
 
 // closedPorts lists a machine's published ports that live servers cannot open.
