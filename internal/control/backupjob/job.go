@@ -248,7 +248,7 @@ func (j *job) finish(ctx context.Context, result string, failure error) error {
 	return err
 }
 
-// requeue gives up the job's slots until its next attempt, so that it does not delay other subjects.
+// requeue releases the job's slots until its next attempt, so that it does not delay other subjects.
 func (j *job) requeue(ctx context.Context, failure error) error {
 	j.setProblem(failure.Error())
 	return j.update(context.WithoutCancel(ctx), func(r *argonv1.BackupJob) {
