@@ -23,29 +23,50 @@ import (
 	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
+const (
+	// scheduledTries is how often a scheduled backup is tried, because no user is there to start it again.
+	scheduledTries = 3
+	// busyTries is how often a backup is tried while another operation, such as a move, occupies its subject.
+	busyTries = uint32(transientLimit / backups.RetryPause)
+)
+
+// errPostponed marks the failure of an attempt after which the job returns to the queue.
+var errPostponed = errors.New("waiting to try again")
+
 // backUp executes a backup job.
 func (j *job) backUp(ctx context.Context) (result string, err error) {
 	j.runAfterHook() // An earlier attempt may have left the app quiesced.
-	for try := 1; ; try++ {
-		err = j.retry(ctx, func(ctx context.Context) (err error) {
-			result, err = j.withRepository(ctx, j.backUpOnce)
+	err = j.retryBackup(ctx, func(ctx context.Context) (err error) {
+		result, err = j.withRepository(ctx, j.backUpOnce)
+		return err
+	})
+	return result, err
+}
+
+// retryBackup repeats a backup whose failure may pass. The job keeps its slots while it waits for the cluster or
+// the target, because the jobs behind it would fail as well. If it must wait for its subject, it is postponed.
+func (j *job) retryBackup(ctx context.Context, backUp func(context.Context) error) error {
+	for try := uint32(1); ; try++ {
+		err := j.retryWhile(ctx, isOutage, backUp)
+		ofTarget := detailOf(err).GetKind() == catalog.KindBackupTarget
+		if !ofTarget && j.spec.GetAttempt() < j.tries(err) {
+			return fmt.Errorf("%w: %w", errPostponed, err)
+		}
+		if !ofTarget || try >= j.tries(err) || j.pause(ctx, backups.RetryPause, err) != nil {
 			return err
-		})
-		// The job keeps its slots while it waits for the target, because the jobs behind it would fail as well.
-		if !j.deservesRetry(err) || !isTargetError(err) || try == backups.Tries || j.pause(ctx, backups.RetryPause, err) != nil {
-			return result, err
 		}
 	}
 }
 
-// deservesRetry reports whether the job is a scheduled backup, and its failure may pass.
-func (j *job) deservesRetry(err error) bool {
-	return j.spec.GetType() == record.JobBackup && j.spec.GetStartedBy() == scheduler && reasonOf(err) == ops.ReasonUnsuitable
-}
-
-func isTargetError(err error) bool {
-	coded, ok := errors.AsType[*ops.Error](err)
-	return ok && coded.Detail.GetKind() == catalog.KindBackupTarget
+// tries returns how often the backup is tried if it keeps failing with err, or 0 if it is not worth repeating.
+func (j *job) tries(err error) uint32 {
+	switch reason := reasonOf(err); {
+	case reason == ops.ReasonBusy:
+		return busyTries
+	case reason == ops.ReasonUnsuitable && j.spec.GetStartedBy() == scheduler:
+		return scheduledTries
+	}
+	return 0
 }
 
 func (j *job) backUpOnce(ctx context.Context) (string, error) {

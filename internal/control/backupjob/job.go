@@ -142,11 +142,15 @@ func (j *job) closeSession(s *repo.Session) {
 
 // retry repeats an idempotent step while it fails because of a passing condition in the cluster.
 func (j *job) retry(ctx context.Context, step func(context.Context) error) error {
+	return j.retryWhile(ctx, isTransient, step)
+}
+
+func (j *job) retryWhile(ctx context.Context, mayPass func(error) bool, step func(context.Context) error) error {
 	var deadline time.Time
 	for outages := 0; ; {
 		start := time.Now()
 		err := step(ctx)
-		if !isTransient(err) {
+		if !mayPass(err) {
 			return err
 		}
 		if outages == 0 || time.Since(start) >= recoveredAfter {
@@ -166,16 +170,22 @@ func (j *job) pause(ctx context.Context, d time.Duration, cause error) error {
 	return backoff.Sleep(ctx, d)
 }
 
-func reasonOf(err error) argonv1.ErrorReason {
+// detailOf returns nil if err has no details.
+func detailOf(err error) *argonv1.ErrorDetail {
 	if coded, ok := errors.AsType[*ops.Error](err); ok {
-		return coded.Detail.GetReason()
+		return coded.Detail
 	}
-	return argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED
+	return nil
 }
 
-func isTransient(err error) bool {
+func reasonOf(err error) argonv1.ErrorReason { return detailOf(err).GetReason() }
+
+func isTransient(err error) bool { return isOutage(err) || reasonOf(err) == ops.ReasonBusy }
+
+// isOutage reports whether err comes from a failure in the cluster or a lost race, and not from an object's state.
+func isOutage(err error) bool {
 	return slices.Contains([]argonv1.ErrorReason{
-		ops.ReasonNoQuorum, ops.ReasonUnavailable, ops.ReasonServerDown, ops.ReasonBusy, ops.ReasonConflict, ops.ReasonInterrupted,
+		ops.ReasonNoQuorum, ops.ReasonUnavailable, ops.ReasonServerDown, ops.ReasonConflict, ops.ReasonInterrupted,
 	}, reasonOf(err))
 }
 
@@ -225,7 +235,7 @@ func (j *job) report(ctx context.Context, cancel context.CancelCauseFunc) {
 }
 
 func (j *job) finish(ctx context.Context, result string, failure error) error {
-	if j.deservesRetry(failure) && !isTargetError(failure) && j.spec.GetAttempt() < backups.Tries {
+	if errors.Is(failure, errPostponed) {
 		return j.requeue(ctx, failure)
 	}
 	state, severity := record.JobSucceeded, argonv1.Severity_SEVERITY_INFO

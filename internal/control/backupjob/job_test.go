@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/backups"
 	"github.com/argon-cluster/argon/internal/control/ops"
 	"github.com/argon-cluster/argon/internal/control/ops/backupops"
+	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
 )
 
 func TestRetry(t *testing.T) {
@@ -93,27 +94,47 @@ func TestHookDoesNotRunInANamesake(t *testing.T) {
 	}
 }
 
-func TestOnlyScheduledBackupsAreQueuedAgain(t *testing.T) {
-	ofSubject := ops.Errorf(ops.ReasonUnsuitable, "the hook failed")
+func TestBackupReleasesSlotsWhileItWaitsForItsSubject(t *testing.T) {
+	failedHook := ops.Errorf(ops.ReasonUnsuitable, "the hook failed")
+	importing := volumeops.CheckImportComplete(&argonv1.Volume{TemporaryFor: &argonv1.DaemonRun{}})
 	ofTarget := backupops.TargetError(nil, nil, io.EOF)
+	const quickRetries = int(transientLimit/retryPause) + 2
 	for name, tc := range map[string]struct {
 		startedBy string
 		attempt   uint32
 		err       error
+		calls     int // in this attempt
 		want      argonv1.BackupJobState
 	}{
-		"failed hook":        {scheduler, 1, ofSubject, record.JobQueued},
-		"last attempt":       {scheduler, backups.Tries, ofSubject, record.JobFailed},
-		"unreachable target": {scheduler, 1, ofTarget, record.JobFailed},
-		"manual backup":      {"alice", 1, ofSubject, record.JobFailed},
+		"success":                    {scheduler, 1, nil, 1, record.JobSucceeded},
+		"failed hook":                {scheduler, 1, failedHook, 1, record.JobQueued},
+		"failed hook, last attempt":  {scheduler, scheduledTries, failedHook, 1, record.JobFailed},
+		"failed hook, manual":        {"alice", 1, failedHook, 1, record.JobFailed},
+		"busy volume":                {scheduler, scheduledTries, importing, 1, record.JobQueued},
+		"busy volume, last attempt":  {scheduler, busyTries, importing, 1, record.JobFailed},
+		"busy volume, manual":        {"alice", 1, importing, 1, record.JobQueued},
+		"unreachable target":         {scheduler, 1, ofTarget, scheduledTries, record.JobFailed},
+		"unreachable target, manual": {"alice", 1, ofTarget, 1, record.JobFailed},
+		"no quorum":                  {"alice", 1, ops.Errorf(ops.ReasonNoQuorum, "no quorum"), quickRetries, record.JobFailed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			spec := backups.NewJob(&argonv1.BackupJob{Type: record.JobBackup, Attempt: tc.attempt}, tc.startedBy, time.Now())
 			spec.State = record.JobRunning
 			j := jobWith(t, spec)
 			j.spec, j.id = spec, spec.GetMeta().GetId()
-			if err := j.finish(t.Context(), "", tc.err); err != nil || j.current().GetState() != tc.want {
-				t.Errorf("got %v, %v; want %v", j.current().GetState(), err, tc.want)
+			var calls int
+			var failure error
+			synctest.Test(t, func(t *testing.T) {
+				failure = j.retryBackup(t.Context(), func(context.Context) error {
+					calls++
+					return tc.err
+				})
+			})
+			if err := j.finish(t.Context(), "", failure); err != nil {
+				t.Fatal(err)
+			}
+			if got := j.current().GetState(); got != tc.want || calls != tc.calls {
+				t.Errorf("got %v after %d calls, want %v after %d", got, calls, tc.want, tc.calls)
 			}
 		})
 	}

@@ -33,8 +33,8 @@ const (
 	// tenantJobs is the number of manual backups that one project may run on a target at once. They have
 	// their own slots, so that a tenant cannot delay a policy.
 	tenantJobs = 2
-	// A scheduled backup is tried Tries times, RetryPause apart, because no user is there to start it again.
-	Tries, RetryPause = 3, 30 * time.Second
+	// RetryPause is the time between the tries of a backup.
+	RetryPause = 30 * time.Second
 )
 
 // NewJob gives a job its identity, and queues it.
