@@ -21,6 +21,7 @@ func TestMachineSet(t *testing.T) {
 		"machine set web --memory 2GiB --cpus 2":  "set web: [cpus memory_bytes], 2048 MiB",
 		"machine set web --cpu-cap 50%":           "set web: [limits.cpu_percent], 0 MiB",
 		"machine set web --networks 70000":        "",
+		"machine set web --machine-version=":      "",
 		"machine set web":                         "",
 		"machine set web --memory 2048 --cpus -1": "",
 	} {

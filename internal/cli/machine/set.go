@@ -2,6 +2,7 @@ package machine
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -57,7 +58,10 @@ A configuration that no server could provide is rejected.`,
 	flags.Uint32Var(&req.Replicas, "replicas", 0, "number of replicas of the volumes created with the machine, and of its checkpoints: 1, 2 or 3")
 	flags.Func("machine-version", "`VERSION` of QEMU's machine type from the next start, such as 9.2, or newest",
 		func(version string) error {
-			if version == "newest" {
+			switch version {
+			case "":
+				return errors.New("specify a version, such as 9.2, or newest")
+			case "newest":
 				version = ""
 			}
 			req.MachineVersion = &version
