@@ -147,28 +147,42 @@ func SetKVMProcessor(h *argonv1.Hardware, m *argonv1.Model, cluster *argonv1.Set
 	s := CPUSettings(m, cluster)
 	SetProcessor(h, EffectiveCPULevel(s, servers), on)
 	h.CpuModel, h.CpuVendor = s.GetCpuModel(), on.GetQemu().GetCpuVendor()
-	switch {
-	case h.GetCpuModel() != "":
-		return
-	case WantsNesting(m):
-		h.CpuFeatures = common(ReportedCPUFeatures(), on.GetQemu().GetCpuFeatures())
-		return
-	case h.GetCpuLevel() == cpuLevelHost: // Processors with the same name can differ in their microcode.
-		h.CpuFeatures = common(OptionalCPUFeatures(MaxCPULevel), on.GetQemu().GetCpuFeatures())
+	if h.GetCpuModel() != "" {
 		return
 	}
-	h.CpuFeatures = common(OptionalCPUFeatures(h.GetCpuLevel()), on.GetQemu().GetCpuFeatures())
+	h.CpuFeatures = common(candidateFeatures(m, h.GetCpuLevel()), on.GetQemu().GetCpuFeatures())
+	if WantsNesting(m) || h.GetCpuLevel() == cpuLevelHost {
+		return
+	}
 	for other := range servers {
-		sameVendor := other.GetQemu().GetCpuVendor() == h.GetCpuVendor() // The guest cannot migrate to the others.
-		if !sameVendor || !HasRole(other, RoleCompute) || ProcessorBelow(other, h.GetCpuLevel()) {
-			continue
+		if other.GetQemu().GetCpuVendor() == h.GetCpuVendor() { // The guest cannot migrate to the others.
+			h.CpuFeatures = without(h.GetCpuFeatures(), withheld(h.GetCpuFeatures(), other, h.GetCpuLevel()))
 		}
-		has := other.GetQemu().GetCpuFeatures()
-		if Confined(other) {
-			has = slices.Concat(has, strings.Fields(essentialFeatures))
-		}
-		h.CpuFeatures = common(h.GetCpuFeatures(), has)
 	}
+}
+
+// candidateFeatures returns the features that are recorded for a guest if its server has them.
+func candidateFeatures(m *argonv1.Model, level argonv1.CpuLevel) []string {
+	switch {
+	case WantsNesting(m):
+		return ReportedCPUFeatures()
+	case level == cpuLevelHost: // Processors with the same name can differ in their microcode.
+		return OptionalCPUFeatures(MaxCPULevel)
+	}
+	return OptionalCPUFeatures(level)
+}
+
+// withheld returns the features that a guest with a CPU level must do without, so that it can migrate to server s.
+// A confined server cannot withhold an essential feature.
+func withheld(features []string, s *argonv1.Server, level argonv1.CpuLevel) []string {
+	if !HasRole(s, RoleCompute) || ProcessorBelow(s, level) {
+		return nil
+	}
+	lacking := without(features, s.GetQemu().GetCpuFeatures())
+	if Confined(s) {
+		return without(lacking, strings.Fields(essentialFeatures))
+	}
+	return lacking
 }
 
 // MissingDefenses returns the essential CPU features that guests with the cluster's CPU type lack, by the KVM server
@@ -185,8 +199,7 @@ func MissingDefenses(cluster *argonv1.Settings, servers []*argonv1.Server) map[*
 	}
 	missing := map[*argonv1.Server][]string{}
 	for _, s := range servers {
-		list := without(offered[s.GetQemu().GetCpuVendor()], s.GetQemu().GetCpuFeatures())
-		if len(list) > 0 && !Confined(s) && !ProcessorBelow(s, level) {
+		if list := withheld(offered[s.GetQemu().GetCpuVendor()], s, level); len(list) > 0 {
 			missing[s] = list
 		}
 	}

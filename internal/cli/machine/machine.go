@@ -173,7 +173,7 @@ var Details = []output.Column[*argonv1.MachineView]{
 		return output.Plain(cmp.Or(m.GetMachineVersion(), record.MachineVersion(m.GetStatus().GetMachineType())))
 	}},
 	{Name: "system UUID", Value: func(v *argonv1.MachineView) output.Cell {
-		if !hardware.HasSMBIOS(v.GetMachine().GetSpec().GetModel()) {
+		if !hardware.IsQEMUPC(v.GetMachine().GetSpec().GetModel()) {
 			return output.Plain("")
 		}
 		return output.Plain(record.SystemUUID(v.GetMachine()))

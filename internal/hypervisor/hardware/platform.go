@@ -66,18 +66,18 @@ func CheckPlatform(s *argonv1.MachineSpec) error {
 	if obstacle := XenObstacle(s); obstacle != "" && WantsXen(s.GetModel()) {
 		return fmt.Errorf("machines on Xen do not support %s", obstacle)
 	}
-	if s.GetSystemUuid() != "" && !HasSMBIOS(s.GetModel()) {
+	if s.GetSystemUuid() != "" && !IsQEMUPC(s.GetModel()) {
 		return errors.New("only x86-64 machines in QEMU support a system UUID")
 	}
 	return BoardOf(s.GetModel().GetArchitecture()).check(s)
 }
 
-// HasSMBIOS reports whether a machine's guest can read its system UUID.
-func HasSMBIOS(m *argonv1.Model) bool { return BoardOf(m.GetArchitecture()).IsPC() && !WantsXen(m) }
+// IsQEMUPC reports whether a machine is an x86-64 PC in QEMU. Only such a machine has a system UUID and a machine version.
+func IsQEMUPC(m *argonv1.Model) bool { return BoardOf(m.GetArchitecture()).IsPC() && !WantsXen(m) }
 
 // InheritUUID gives an imported machine the system UUID of its original, unless it has one or cannot have one.
 func InheritUUID(s *argonv1.MachineSpec, original string) {
-	if HasSMBIOS(s.GetModel()) {
+	if IsQEMUPC(s.GetModel()) {
 		s.SystemUuid = cmp.Or(s.GetSystemUuid(), original)
 	}
 }

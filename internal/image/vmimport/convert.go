@@ -35,7 +35,7 @@ func Convert(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMach
 	if len(disks) > maxDevices || len(m.Spec.GetNetworks()) > maxDevices {
 		return nil, errTooManyDevices
 	}
-	if !hardware.HasSMBIOS(m.Spec.GetModel()) {
+	if !hardware.IsQEMUPC(m.Spec.GetModel()) {
 		m.Spec.SystemUuid = ""
 	}
 	res := &argonv1.ConvertMachineDefinitionResponse{Spec: m.Spec, Disks: disks}

@@ -153,9 +153,8 @@ func CatalogWarnings(c *argonv1.CatalogUsage) []string {
 // processorWarnings warns about servers whose CPUs are below the cluster's configured CPU feature
 // level. If no level is configured, it warns about servers whose CPUs are older than the rest,
 // because such a server lowers the level for all machines.
-func processorWarnings(st *catalog.State) []*argonv1.Hint {
+func processorWarnings(st *catalog.State, hosts []*argonv1.Server) []*argonv1.Hint {
 	set, newest := record.ConfiguredCPULevel(st.Cluster.GetSettings()), argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED
-	hosts := kvmHosts(st)
 	below := func(level argonv1.CpuLevel) string {
 		var names []string
 		for _, s := range hosts {
@@ -185,8 +184,7 @@ func processorWarnings(st *catalog.State) []*argonv1.Hint {
 }
 
 // defenseWarnings names the servers whose CPUs keep the guests of other servers from defending themselves.
-func defenseWarnings(st *catalog.State) (w []Warning) {
-	hosts := kvmHosts(st)
+func defenseWarnings(st *catalog.State, hosts []*argonv1.Server) (w []Warning) {
 	missing := record.MissingDefenses(st.Cluster.GetSettings(), hosts)
 	for _, s := range hosts {
 		if features := strings.Join(missing[s], ", "); features != "" {
@@ -197,8 +195,8 @@ func defenseWarnings(st *catalog.State) (w []Warning) {
 	return w
 }
 
-func kvmHosts(st *catalog.State) []*argonv1.Server {
-	return slices.DeleteFunc(ops.SortedRecords(&st.Servers), func(s *argonv1.Server) bool {
+func kvmHosts(servers []*argonv1.Server) []*argonv1.Server {
+	return slices.DeleteFunc(slices.Clone(servers), func(s *argonv1.Server) bool {
 		return s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM || record.LacksRole(s, record.RoleCompute)
 	})
 }

@@ -58,7 +58,8 @@ func Warnings(st *catalog.State) []Warning {
 			w = append(w, About("directory-full", s, record.Hintf("on server %s %s: the catalog is using its reserved space: free some space there", s.GetMeta().GetName(), why)))
 		}
 	}
-	w = slices.Concat(w, Keyed("cpu-level", processorWarnings(st)...), defenseWarnings(st))
+	hosts := kvmHosts(servers)
+	w = slices.Concat(w, Keyed("cpu-level", processorWarnings(st, hosts)...), defenseWarnings(st, hosts))
 	w = slices.Concat(w, downWarnings(st, servers), redundancyWarnings(servers))
 	for _, v := range ops.SortByName(st.Volumes.Values()) {
 		w = append(w, withProject(v, volumeWarnings(st, v))...)

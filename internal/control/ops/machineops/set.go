@@ -107,7 +107,7 @@ func planUpdate(p *ops.Parts, st *catalog.State, txn *catalog.Txn, m *argonv1.Ma
 func setMachineVersion(st *catalog.State, m *argonv1.Machine, version string) error {
 	about := ops.Resource{Kind: "machine", Name: m.GetMeta().GetName()}
 	switch {
-	case !hardware.HasSMBIOS(m.GetSpec().GetModel()):
+	case !hardware.IsQEMUPC(m.GetSpec().GetModel()):
 		return ops.Errorf(ops.ReasonUnsuitable, "%s: only x86-64 machines in QEMU have a machine version", about)
 	case version == "":
 	case !record.IsMachineVersion(version) || record.VersionRank(version) < record.VersionRank(record.OldestQEMU):

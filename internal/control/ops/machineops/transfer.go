@@ -210,7 +210,7 @@ func createImportedMachine(ctx context.Context, p *ops.Parts, s Machines, req *a
 				return err
 			}
 			report(image.Progress{Phase: "checking"})
-			if model := req.GetSpec().GetModel(); hardware.BoardOf(model.GetArchitecture()).IsPC() && !hardware.WantsXen(model) { // The check knows only QEMU's PC.
+			if model := req.GetSpec().GetModel(); hardware.IsQEMUPC(model) { // The check knows no other board.
 				warnings = append(warnings, p.BootChecker.Check(ctx, req.GetName(), hardware.Bus(model), uris)...)
 			}
 			return nil
