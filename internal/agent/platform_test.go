@@ -30,6 +30,13 @@ func (w *testCluster) setKVM(name string, versions ...string) {
 	})
 }
 
+func TestUpgradeOfQEMUIsNoticed(t *testing.T) {
+	w := newTestCluster(t, "a")
+	w.setKVM("a", "7.2")
+	w.hosts["a"].hypervisor.QEMU.Store(&argonv1.QemuSupport{MachineVersions: []string{"10.0", "7.2"}})
+	w.until("upgraded", func(st *catalog.State) bool { return len(st.Servers.Get("a").GetQemu().GetMachineVersions()) == 2 })
+}
+
 func TestWatchdogActions(t *testing.T) {
 	w := newTestCluster(t, "a")
 	w.create(1, "a")

@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
-	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -48,6 +47,7 @@ import (
 	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/boottime"
+	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/host/hostdev"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
@@ -292,7 +292,7 @@ func (s *server) newMeter(m *memberParts, volumes *metrics.Volumes) *meter.Meter
 
 // newReporter constructs the component that keeps this server's record up to date.
 func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
-	hasNFSClient := sync.OnceValue(nfsmount.Available) // each check may run modprobe
+	hasNFSClient := capability.Cache(nfsmount.Available) // each check may run modprobe
 	return &serverstatus.Reporter{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Events: m.events,
 		Observe: func() (*argonv1.Server, error) {

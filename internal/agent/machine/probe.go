@@ -20,13 +20,11 @@ import (
 var errNotProbed = errors.New("the server is still probing for hardware acceleration")
 
 // planProbe plans the probe for hardware acceleration, which runs after the daemon starts and before any guest
-// starts. It is repeated while it finds none, because the KVM module may be loaded later.
+// starts. It is repeated, because the KVM module may be loaded later, and QEMU may be upgraded.
 func (p *Pass) planProbe() {
 	rc := p.rc
 	server := p.plan.State.Servers.Get(rc.ServerID)
-	last := rc.table.probe
-	due := last == nil || last.Reason != "" && !p.plan.Now.Before(rc.table.reprobeAt)
-	if !due || server == nil || server.GetWitness() {
+	if p.plan.Now.Before(rc.table.reprobeAt) || server == nil || server.GetWitness() {
 		return
 	}
 	p.plan.Add("probe", reconcile.Job{Step: "probe", Cancelable: true, Run: func(ctx context.Context) error { return rc.findAcceleration(ctx, server) }})

@@ -24,7 +24,7 @@ type guestTable struct {
 	consoles map[string]bool
 	// probe is the result of the acceleration probe, or nil until the probe has succeeded.
 	probe *hypervisor.Probe
-	// reprobeAt is when a probe that has found no acceleration is repeated, after a wait of reprobeDelay.
+	// reprobeAt is when the probe is repeated, after a wait of reprobeDelay.
 	reprobeAt    time.Time
 	reprobeDelay time.Duration
 	// firstLeased is the time of the first pass in which this daemon was allowed to start guests.

@@ -15,7 +15,7 @@ func (n *Reconciler) RunHostFirewall(ctx context.Context) error { return n.hostF
 
 // ObserveHost sets the routes, the link MTU and the firewall conflicts in this server's record.
 func (n *Reconciler) ObserveHost(s *argonv1.Server) {
-	if n.possible() != nil {
+	if !n.possible() {
 		return
 	}
 	own, _ := netip.ParseAddr(n.view.State().Servers.Get(n.serverID).GetAddress())

@@ -9,6 +9,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -18,8 +20,10 @@ import (
 
 // RunNICs reconciles the NIC bridges until ctx is done, and leaves them in place afterwards.
 func (n *Reconciler) RunNICs(ctx context.Context) error {
-	if n.possible() != nil {
-		return nil
+	for !n.possible() {
+		if backoff.Sleep(ctx, capability.MinDelay) != nil {
+			return nil
+		}
 	}
 	return n.nics.Run(ctx, n.desiredNICs)
 }
@@ -41,7 +45,7 @@ func (n *Reconciler) desiredNICs() (hostnic.DesiredState, <-chan struct{}) {
 
 // NICs returns the host's NICs for this server's record.
 func (n *Reconciler) NICs() (list []*argonv1.HostNic) {
-	if n.possible() != nil {
+	if !n.possible() {
 		return nil
 	}
 	own, _ := netip.ParseAddr(n.view.State().Servers.Get(n.serverID).GetAddress())

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/control/consoleip"
 	"github.com/argon-cluster/argon/internal/host/boottime"
+	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/network/bgp"
@@ -54,10 +55,9 @@ type Reconciler struct {
 	speaker *bgp.Speaker
 	// hop returns the host address that routers use as the next hop for a floating IP.
 	hop func(layout.FloatingIP) netip.Addr
-	// The possible function returns an error if this host cannot connect machines to networks. The
-	// vlans function returns an error if the host does not support VLANs.
-	possible, vlans func() error
-	// hasIPv6 reports whether this host's kernel supports IPv6.
+	// possible and vlans report whether this host can connect machines to networks, and to VLANs.
+	possible, vlans func() bool
+	// hasIPv6 reports whether this host's kernel supports IPv6, which is decided when it boots.
 	hasIPv6 func() bool
 	nics    *hostnic.NICs
 	// encryption returns this server's WireGuard settings.
@@ -80,17 +80,12 @@ type Reconciler struct {
 // New returns the Reconciler of the server at address. key is the path of its WireGuard private key.
 func New(serverID, address, key string, view *catalog.View, gate Gate, nics *hostnic.NICs, log *slog.Logger) *Reconciler {
 	n := &Reconciler{
-		serverID: serverID, view: view, log: log, feed: view.Feed(), nics: nics, vlans: sync.OnceValue(fabric.CheckVLANSupport),
+		serverID: serverID, view: view, log: log, feed: view.Feed(), nics: nics,
 		services: NewServices(),
 		fence:    filter.NewFence(serverID, boottime.Now), gate: gate, renewed: make(chan struct{}, 1), wakeCh: make(chan struct{}, 1),
 		speaker: bgp.New(address, log), hop: fabric.Hop, released: map[string]string{}, flushCh: make(chan chan<- error),
-		possible: sync.OnceValue(func() error {
-			err := Possible(address)
-			if err != nil {
-				log.Info("machine networks are unavailable on this server", "err", err)
-			}
-			return err
-		}),
+		possible: cacheSupport(address, log), encryption: cacheEncryption(key, log),
+		vlans: capability.Cache(func() bool { return fabric.CheckVLANSupport() == nil }),
 		hasIPv6: sync.OnceValue(func() bool {
 			if fabric.HasIPv6() {
 				return true
@@ -100,7 +95,6 @@ func New(serverID, address, key string, view *catalog.View, gate Gate, nics *hos
 		}),
 	}
 	n.hostFirewall = hostfw.New(n.Served, log)
-	n.encryption = sync.OnceValue(func() *argonv1.Encryption { return Encryption(key, log) })
 	encrypts := wireguard.New(wireguard.Options{ServerID: serverID, Key: key, Process: []string{"/proc/self/exe", "tunnel"}})
 	n.fabric = fabric.New(fabric.Options{
 		ServerID: serverID, Address: address, Networks: n.current,
@@ -135,6 +129,18 @@ func Possible(address string) error {
 		return fmt.Errorf("address %s is a loopback address, but networks need an address that other servers can reach", a)
 	}
 	return fabric.CheckSupport(filter.Apply)
+}
+
+// cacheSupport returns a function that reports whether Possible has succeeded. It logs the first failure.
+func cacheSupport(address string, log *slog.Logger) func() bool {
+	var logged sync.Once
+	return capability.Cache(func() bool {
+		err := Possible(address)
+		if err != nil {
+			logged.Do(func() { log.Info("machine networks are unavailable on this server", "err", err) })
+		}
+		return err == nil
+	})
 }
 
 // Clear removes the network configuration of a server that has left its cluster.
@@ -178,6 +184,22 @@ func Encryption(key string, log *slog.Logger) *argonv1.Encryption {
 		return nil
 	}
 	return &argonv1.Encryption{PublicKey: private.PublicKey().String(), InKernel: fabric.HasWireGuard()}
+}
+
+// cacheEncryption returns a function that caches the result of Encryption, and refreshes it while it can improve.
+func cacheEncryption(key string, log *slog.Logger) func() *argonv1.Encryption {
+	var settings atomic.Pointer[argonv1.Encryption]
+	refresh := capability.Cache(func() bool {
+		found := Encryption(key, log)
+		if found != nil {
+			settings.Store(found)
+		}
+		return found.GetInKernel() || !fabric.HasIPv6()
+	})
+	return func() *argonv1.Encryption {
+		refresh()
+		return settings.Load()
+	}
 }
 
 // current returns the networks that this server takes part in, and a channel that is closed when
@@ -259,12 +281,12 @@ func (n *Reconciler) Supported() bool {
 	if n.view.State().Servers.Get(n.serverID).GetWitness() {
 		return true
 	}
-	return n.possible() == nil
+	return n.possible()
 }
 
 // Bridges returns the host bridges that machines can be connected to.
 func (n *Reconciler) Bridges() []string {
-	if n.possible() != nil {
+	if !n.possible() {
 		return nil
 	}
 	list, err := fabric.Bridges()
@@ -276,7 +298,7 @@ func (n *Reconciler) Bridges() []string {
 }
 
 // SupportsVLANs reports whether this host can attach machines to VLANs.
-func (n *Reconciler) SupportsVLANs() bool { return n.vlans() == nil }
+func (n *Reconciler) SupportsVLANs() bool { return n.vlans() }
 
 // Encryption returns this server's WireGuard settings, or nil if it cannot encrypt traffic.
 func (n *Reconciler) Encryption() *argonv1.Encryption { return n.encryption() }

@@ -9,11 +9,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strconv"
 	"strings"
 
-	"golang.org/x/sys/unix"
+	"github.com/argon-cluster/argon/internal/host/nsenter"
 )
 
 // These constants define the addresses in a dev cluster's network namespaces. All clusters can use
@@ -168,24 +167,12 @@ func (n *network) received(ctx context.Context, server, device string) (uint64, 
 // in runs f on a thread inside a namespace. Sockets and processes that f creates belong to that
 // namespace.
 func (n *network) in(namespace string, f func() error) error {
-	done := make(chan error, 1)
-	go func() {
-		// The thread is never unlocked. It exits with the goroutine, so no other goroutine runs in
-		// the namespace.
-		runtime.LockOSThread()
-		done <- func() error {
-			ns, err := os.Open(filepath.Join("/run/netns", namespace))
-			if err != nil {
-				return fmt.Errorf("open network namespace: %w", err)
-			}
-			defer ns.Close()
-			if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-				return fmt.Errorf("enter network namespace %s: %w", namespace, err)
-			}
-			return f()
-		}()
-	}()
-	return <-done
+	ns, err := os.Open(filepath.Join("/run/netns", namespace))
+	if err != nil {
+		return fmt.Errorf("open network namespace: %w", err)
+	}
+	defer ns.Close()
+	return nsenter.Do(ns, f)
 }
 
 // DialContext connects to an address from the network in which the dev cluster's clients run. The

@@ -4,12 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"runtime"
-	"sync"
 
 	"github.com/mdlayher/genetlink"
 	"github.com/mdlayher/netlink"
-	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/nsenter"
 )
 
 // This file implements the netlink interface of the nbd module. Names and numbers are from
@@ -65,14 +64,10 @@ func dialHost() (conn *genetlink.Conn, err error) {
 		return nil, err
 	}
 	defer network.Close()
-	var dialing sync.WaitGroup
-	dialing.Go(func() {
-		runtime.LockOSThread() // Never unlocked: the thread changes namespace and must exit with the goroutine.
-		if err = unix.Setns(int(network.Fd()), unix.CLONE_NEWNET); err == nil {
-			conn, err = genetlink.Dial(nil)
-		}
+	err = nsenter.Do(network, func() (err error) {
+		conn, err = genetlink.Dial(nil)
+		return err
 	})
-	dialing.Wait()
 	return conn, err
 }
 

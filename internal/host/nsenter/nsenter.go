@@ -1,5 +1,5 @@
 // Package nsenter runs a function in another Linux namespace, without affecting the rest of the
-// process. Creating namespaces belongs in host/proc.
+// process. Creating the namespaces of workloads belongs in host/proc.
 package nsenter
 
 import (
@@ -25,8 +25,18 @@ func Do(ns *os.File, f func() error) error {
 	})
 }
 
+// DoInNewNetwork is like Do for a new, empty network namespace, which is discarded afterwards.
+func DoInNewNetwork(f func() error) error {
+	return onDisposableThread(func() error {
+		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+			return fmt.Errorf("create network namespace: %w", err)
+		}
+		return f()
+	})
+}
+
 // onDisposableThread calls f on a thread that exits afterwards. It avoids the main thread, which
-// never exits.
+// never exits, and whose namespaces appear in /proc/PID/ns.
 func onDisposableThread(f func() error) error {
 	done := make(chan error)
 	go func() {

@@ -58,7 +58,7 @@ type Hypervisor struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	// probed is the result of the last probe that queried QEMU's support.
+	// probed is the result of the last probe.
 	probed atomic.Pointer[hypervisor.Probe]
 }
 

@@ -2,12 +2,14 @@ package qemu
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -36,8 +38,11 @@ const (
 )
 
 // Probe implements hypervisor.Hypervisor. It selects KVM only after running a guest with it,
-// because on some hosts /dev/kvm creates VMs and vCPUs that never make progress.
+// because on some hosts /dev/kvm creates VMs and vCPUs that never make progress. Once KVM has worked, later
+// probes do not test it again, because a busy host could fail the test.
 func (h *Hypervisor) Probe(ctx context.Context) (hypervisor.Probe, error) {
+	runtime.LockOSThread() // Pdeathsig fires when the starting thread exits, which package nsenter could cause.
+	defer runtime.UnlockOSThread()
 	path, err := h.binary(hardware.BoardOf(host.Architecture()))
 	if err != nil {
 		return hypervisor.Probe{}, err
@@ -46,23 +51,26 @@ func (h *Hypervisor) Probe(ctx context.Context) (hypervisor.Probe, error) {
 	if p.Version, err = version(ctx, path); err != nil {
 		return p, err
 	}
-	if err := h.tryKVM(ctx, path); err != nil {
-		if ctx.Err() != nil {
-			return p, ctx.Err()
+	last := cmp.Or(h.probed.Load(), &hypervisor.Probe{})
+	if last.Acceleration != hypervisor.KVM {
+		if err := h.tryKVM(ctx, path); err != nil {
+			p.Acceleration, p.Reason = hypervisor.TCG, err.Error()
 		}
-		p.Acceleration, p.Reason = hypervisor.TCG, err.Error()
 	}
-	if host.Architecture() != record.X86 {
-		return p, nil
-	}
-	if last := h.probed.Load(); last != nil && last.Version == p.Version && last.Acceleration == p.Acceleration {
+	if last.Version == p.Version && last.Acceleration == p.Acceleration {
 		p.QEMU = last.QEMU
-	} else if p.QEMU, err = h.querySupport(ctx, path, p.Acceleration); err == nil {
-		h.probed.Store(&p)
-	} else if ctx.Err() == nil {
+	}
+	if p.QEMU == nil && host.Architecture() == record.X86 {
+		p.QEMU, err = h.querySupport(ctx, path, p.Acceleration)
+	}
+	if ctx.Err() != nil {
+		return p, ctx.Err()
+	}
+	if err != nil {
 		h.opts.Log.Warn("guests get neither optional CPU features nor a pinned machine type", "err", err)
 	}
-	return p, ctx.Err()
+	h.probed.Store(&p)
+	return p, nil
 }
 
 func version(ctx context.Context, path string) (string, error) {

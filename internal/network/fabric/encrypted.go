@@ -5,6 +5,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/argon-cluster/argon/internal/host/nsenter"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -26,13 +27,10 @@ func (k *kernel) vxlan(links map[string]netlink.Link, n layout.Network) (*netlin
 
 // HasWireGuard reports whether this host's kernel supports WireGuard.
 func HasWireGuard() bool {
-	failed := make(chan error)
-	go func() {
-		failed <- inNewNetns(func() error {
-			a := netlink.NewLinkAttrs()
-			a.Name = layout.WireGuard("trial")
-			return netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: a})
-		})
-	}()
-	return <-failed == nil
+	err := nsenter.DoInNewNetwork(func() error {
+		a := netlink.NewLinkAttrs()
+		a.Name = layout.WireGuard("trial")
+		return netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: a})
+	})
+	return err == nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"os"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -116,16 +117,18 @@ func TestCheckSupport(t *testing.T) {
 	if err := networktest.NewHost(t).Try(func() error { return CheckSupport(filter.Apply) }); err != nil {
 		t.Error(err)
 	}
-	networktest.NewHost(t).Do(func() error {
-		if err := inNewNetns(func() error { return tryNetwork(filter.Apply) }); err != nil {
-			return err
-		}
-		list, err := netlink.LinkList()
-		if len(list) != 1 || filter.Installed() {
-			t.Errorf("the check left devices or rules behind: %v", list)
+	const namespace = "/proc/thread-self/ns/net"
+	host, _ := os.Readlink(namespace)
+	err := CheckSupport(func([]layout.Network) error {
+		trial, err := os.Readlink(namespace)
+		if trial == host {
+			return errors.New("the check changes the host's network")
 		}
 		return err
 	})
+	if err != nil {
+		t.Error(err)
+	}
 	if err := CheckSupport(func([]layout.Network) error { return errors.New("no rules") }); err == nil {
 		t.Error("the check succeeded although the rules could not be installed")
 	}

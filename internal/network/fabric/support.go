@@ -1,14 +1,12 @@
 package fabric
 
 import (
-	"errors"
-	"fmt"
 	"net/netip"
 	"os"
-	"runtime"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/nsenter"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -18,32 +16,7 @@ func CheckSupport(protect func([]layout.Network) error) error {
 	if os.Geteuid() != 0 {
 		return errNotRoot
 	}
-	failed := make(chan error)
-	go func() { failed <- inNewNetns(func() error { return tryNetwork(protect) }) }()
-	return <-failed
-}
-
-// inNewNetns runs f in a new network namespace. If the OS thread cannot return to its original
-// namespace, the thread stays locked to the calling goroutine and exits when that goroutine exits.
-// The thread's exit would also kill any child process that was started from the thread.
-func inNewNetns(f func() error) error {
-	runtime.LockOSThread()
-	home, err := os.Open("/proc/thread-self/ns/net")
-	if err != nil {
-		runtime.UnlockOSThread()
-		return err
-	}
-	defer home.Close()
-	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		runtime.UnlockOSThread()
-		return fmt.Errorf("create network namespace: %w", err)
-	}
-	err = f()
-	if back := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); back != nil {
-		return errors.Join(err, back)
-	}
-	runtime.UnlockOSThread()
-	return err
+	return nsenter.DoInNewNetwork(func() error { return tryNetwork(protect) })
 }
 
 func tryNetwork(protect func([]layout.Network) error) error {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/argon-cluster/argon/internal/host/nsenter"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -71,9 +72,7 @@ func CheckVLANSupport() error {
 	if os.Geteuid() != 0 {
 		return errNotRoot
 	}
-	failed := make(chan error)
-	go func() { failed <- inNewNetns(tryVLAN) }()
-	return <-failed
+	return nsenter.DoInNewNetwork(tryVLAN)
 }
 
 func tryVLAN() error {

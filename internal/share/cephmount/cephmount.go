@@ -11,12 +11,12 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/host/nsenter"
 	"github.com/argon-cluster/argon/internal/share"
@@ -31,9 +31,9 @@ const (
 	closeTimeout = 10 * time.Second
 )
 
-// InKernel reports whether the kernel has a CephFS client. The first call loads the kernel module if
+// InKernel reports whether the kernel has a CephFS client. It loads the kernel module if
 // necessary, and requires CAP_SYS_ADMIN.
-var InKernel = sync.OnceValue(func() bool {
+var InKernel = capability.Cache(func() bool {
 	fd, err := unix.Fsopen("ceph", unix.FSOPEN_CLOEXEC)
 	return err == nil && unix.Close(fd) == nil
 })
