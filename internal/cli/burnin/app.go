@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
@@ -18,6 +17,7 @@ import (
 	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
+	"github.com/argon-cluster/argon/internal/control/placement"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/image"
 )
@@ -32,9 +32,10 @@ const (
 	// An image that is made from an executable has that executable at "/" plus the image's name.
 	appImage, diskImage = "probe", "probe-disk"
 	// dataDir is the mount point of a volume or share.
-	dataDir        = "/data"
-	instanceMemory = 128 << 20
-	storageBytes   = 1 << 30
+	dataDir          = "/data"
+	instanceMemory   = 128 << 20
+	fileServerMemory = 256 << 20
+	storageBytes     = 1 << 30
 )
 
 func (b *burnIn) importProbe(ctx context.Context, name string, format image.Format) error {
@@ -227,22 +228,47 @@ func (b *burnIn) checkShare(ctx context.Context) {
 
 const errNoNFSClient = skip("mounting requires a kernel with the NFS 4 client")
 
-func (b *burnIn) createShare(ctx context.Context, _ *result) error {
-	anyHas := func(c argonv1.Capability) bool {
-		return slices.ContainsFunc(b.servers, func(s *argonv1.Server) bool { return record.HasCapability(s, c) })
+// checkSharePossible returns the reason to skip the checks of a share, or nil. A file server always has the highest
+// priority, so it would preempt a user's workload if it did not fit.
+func checkSharePossible(servers []*argonv1.ServerView) error {
+	var serves, mounts, fits bool
+	for _, v := range servers {
+		if checkTestable(v) != nil {
+			continue
+		}
+		s := v.GetServer()
+		mounts = mounts || record.HasCapability(s, record.CapNFSClient)
+		if record.HasCapability(s, record.CapNFSServer) {
+			needed := v.GetAllocated().GetMemoryBytes() + fileServerMemory + instanceMemory
+			serves, fits = true, fits || needed <= placement.AllocatableMemory(s)
+		}
 	}
 	switch {
-	case !anyHas(record.CapNFSServer):
+	case !serves:
 		return skip("serving a share requires nfs-ganesha-vfs and xfsprogs")
-	case !anyHas(record.CapNFSClient):
+	case !mounts:
 		return errNoNFSClient
+	case !fits:
+		return skip("no server has enough free memory for a file server")
 	}
-	share := &argonv1.ShareSpec{SizeBytes: storageBytes + uint64(len(b.servers))*probe.FileSize}
+	return nil
+}
+
+func (b *burnIn) createShare(ctx context.Context, _ *result) error {
+	servers, err := b.listServers(ctx)
+	if err != nil {
+		return err
+	}
+	if err := checkSharePossible(servers); err != nil {
+		return err
+	}
+	size := storageBytes + uint64(len(b.servers))*probe.FileSize
+	share := &argonv1.ShareSpec{SizeBytes: size, MemoryBytes: fileServerMemory}
 	if _, err := b.api.Shares.CreateShare(ctx, &argonv1.CreateShareRequest{Name: shareName, Spec: share}); err != nil {
 		return err
 	}
 	spec := appSpec()
 	spec.Template.Shares = []*argonv1.ShareMount{{Name: shareName, Path: dataDir}}
-	_, err := b.api.Apps.CreateApp(ctx, &argonv1.CreateAppRequest{Name: shareClient, Spec: spec})
+	_, err = b.api.Apps.CreateApp(ctx, &argonv1.CreateAppRequest{Name: shareClient, Spec: spec})
 	return err
 }

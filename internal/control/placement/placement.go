@@ -91,7 +91,7 @@ func Free(st *catalog.State, serverID string) *argonv1.Resources {
 // freeCompute returns a server's remaining CPUs and memory, given the allocated amounts.
 func freeCompute(st *catalog.State, s *argonv1.Server, cpus uint32, memory uint64) (uint32, uint64) {
 	have := s.GetCapacity()
-	allocatable := allocatableMemory(s)
+	allocatable := AllocatableMemory(s)
 	if extra := record.MemoryOvercommit(st.Cluster.GetSettings()) - record.NoMemoryOvercommit; extra > 0 {
 		// Huge pages and Ceph's memory are always in use, and cannot be overcommitted.
 		allocatable += saturatingSub(allocatable, hugePageMemory(s), cephMemory(cephrecord.DeployedStore(st), s)) / 100 * uint64(extra)
@@ -101,11 +101,11 @@ func freeCompute(st *catalog.State, s *argonv1.Server, cpus uint32, memory uint6
 
 // largestWorkload returns the most memory that one workload can get on a server. Overcommit does not raise it.
 func largestWorkload(s *argonv1.Server) uint64 {
-	return max(allocatableMemory(s), s.GetCapacity().GetXenMemoryBytes())
+	return max(AllocatableMemory(s), s.GetCapacity().GetXenMemoryBytes())
 }
 
-// allocatableMemory returns the memory that a server has for workloads, without overcommit.
-func allocatableMemory(s *argonv1.Server) uint64 {
+// AllocatableMemory returns the memory that a server has for workloads, without overcommit.
+func AllocatableMemory(s *argonv1.Server) uint64 {
 	total := s.GetCapacity().GetMemoryBytes()
 	return total - memoryReserve(total)
 }
