@@ -215,28 +215,32 @@ func (s *server) run(ctx context.Context) error {
 
 	service := rpc.New(s, s.Log)
 	s.freezer = service.Freezer()
-	stopTasks := service.StartTasks(ctx)
+	// The API outlasts ctx while the guests migrate or shut down, so that their consoles stay open.
+	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopServing()
+	stopTasks := service.StartTasks(serving)
 	defer stopTasks()
 	handler := service.Handler()
 	s.api = s.newAPIServer(handler)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.ballast.Run(ctx) })
-	g.Go(func() error { return serve(ctx, newHTTPServer(rpc.ForSocket(handler), s.Log), admin) })
+	g.Go(func() error { return serve(serving, newHTTPServer(rpc.ForSocket(handler), s.Log), admin) })
 	g.Go(func() error {
 		select {
 		case <-s.enrollment.Listening():
 			api := s.enrollment.Listeners().API
 			s.Log.Info("serving", "address", api.Addr().String())
-			return s.serveAPI(ctx, api)
+			return s.serveAPI(serving, api)
 		case <-ctx.Done():
 			return nil
 		}
 	})
 	g.Go(func() error {
+		defer stopServing()
 		select {
 		case <-s.enrollment.Configured():
 			defer close(s.stopped)
-			return s.runMember(ctx, s.enrollment.Listeners().Data)
+			return s.runMember(ctx, s.enrollment.Listeners().Data, stopServing)
 		case <-ctx.Done():
 			return nil
 		}

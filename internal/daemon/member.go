@@ -30,8 +30,8 @@ import (
 
 // runMember runs the components of a cluster member, and stops them in dependency order. The agent
 // stops first, because it needs the other components in order to detach volumes from local and
-// remote replicas.
-func (s *server) runMember(ctx context.Context, data net.Listener) error {
+// remote replicas. It calls stopServing when the agent begins to stop.
+func (s *server) runMember(ctx context.Context, data net.Listener, stopServing func()) error {
 	background := context.WithoutCancel(ctx)
 	defer s.monitorPaths(background)()
 	if err := s.startMember(ctx, data); err != nil {
@@ -68,6 +68,7 @@ func (s *server) runMember(ctx context.Context, data net.Listener) error {
 
 	loopsCtx, cancelLoops := context.WithCancel(baseCtx)
 	defer cancelLoops()
+	context.AfterFunc(loopsCtx, stopServing)
 	leaving := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(leaving)

@@ -167,9 +167,15 @@ func TestStopDuringSlowMigration(t *testing.T) {
 	w := c.Watch(port, other)
 	awaitCount(c, w, 5)
 	c.Healthy(other, machine)
+	con := c.Console(home, machine)
+	con.Expect("count")
 	throttle := "-n " + home.Namespace() + " qdisc add dev eth0 root tbf rate 4mbit burst 128k latency 50ms"
 	must(t, exec.Command("tc", strings.Fields(throttle)...).Run())
 	must(t, home.Stop(t.Context()))
+	con.Expect("reboot: Power down")
+	if len(c.Events(other, "machine-stopped", time.Time{})) == 0 {
+		t.Error("the server has not reported that the machine stopped")
+	}
 	aborted := c.Events(other, "machine-migration-failed", time.Time{})
 	if len(aborted) == 0 || !strings.Contains(aborted[0].GetMessage(), "machine is stopping") {
 		t.Fatalf("the migration was not aborted for a shutdown: %v", aborted)

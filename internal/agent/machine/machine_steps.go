@@ -88,7 +88,7 @@ func (p *Pass) planReport(m *argonv1.Machine, o observation) {
 	}
 	rc, name := p.rc, p.serverName()
 	report := func(ctx context.Context) error { return rc.report(ctx, m, name, o) }
-	p.plan.Add("status/"+m.GetMeta().GetId(), reconcile.Job{Step: fmt.Sprint(o), Run: report})
+	p.plan.Add("status/"+m.GetMeta().GetId(), reconcile.Job{Step: "report", Run: report})
 }
 
 func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {

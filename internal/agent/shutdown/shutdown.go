@@ -101,8 +101,9 @@ func (c *Coordinator) Leave(ctx context.Context, timeout time.Duration) {
 		c.Log.Info("stopping: shutting down remaining machines", "machines", n)
 		c.guests.ShutDown(ctx)
 	}
-	if announced || stopping(c.View.State(), c.ServerID) { // A write that timed out may have taken effect.
-		c.awaitDetached(ctx)
+	// An announcement that timed out may have taken effect. A single server makes none.
+	if st := c.View.State(); announced || stopping(st, c.ServerID) || st.Servers.Len() == 1 {
+		c.awaitAtRest(ctx)
 		c.announceStop(ctx, true)
 	}
 	if drained {

@@ -113,16 +113,16 @@ func (c *Coordinator) awaitOrderedStop(ctx context.Context) {
 	}
 }
 
-// awaitDetached waits until the volumes of this server's machines are detached, which needs quorum
-// and the volumes' replicas.
-func (c *Coordinator) awaitDetached(ctx context.Context) {
-	c.await(ctx, detachTimeout, func(st *catalog.State) bool {
+// awaitAtRest waits until this server's machines are reported as stopped and their volumes are detached,
+// which needs quorum and the volumes' replicas.
+func (c *Coordinator) awaitAtRest(ctx context.Context) {
+	c.await(ctx, c.View.Timeout(detachTimeout), func(st *catalog.State) bool {
 		for v := range st.VolumesOn(c.ServerID) {
 			if a := v.GetAttachment(); a.GetServerId() == c.ServerID && a.GetMachineId() != "" {
 				return false
 			}
 		}
-		return true
+		return !hasActiveWorkloads(st, c.ServerID)
 	})
 }
 
