@@ -17,15 +17,13 @@ import (
 )
 
 // kvmCluster has a server that only votes (s1), and two emulated Debian 13 servers whose guests run under KVM.
-type kvmCluster struct {
-	*harness.Cluster
-	hosts []*harness.EmulatedHost
-}
+type kvmCluster struct{ nestedCluster }
 
 func newKVMCluster(t *testing.T) *kvmCluster {
 	harness.NeedRoot(t)
 	settings := &argonv1.Settings{Lease: durationpb.New(time.Minute)}
-	k := &kvmCluster{Cluster: harness.Up(t, devcluster.Options{Servers: 1, Netns: true, Settings: settings})}
+	k := &kvmCluster{}
+	k.Cluster = harness.Up(t, devcluster.Options{Servers: 1, Netns: true, Settings: settings})
 	k.WatchInterval = time.Second
 	deb := harness.Package(t)
 	for n, name := range []string{"kvm1", "kvm2"} {
@@ -44,34 +42,23 @@ func newKVMCluster(t *testing.T) *kvmCluster {
 	return k
 }
 
-func (k *kvmCluster) argon(args ...string) string {
-	k.T.Helper()
-	began := time.Now()
-	defer func() { k.T.Logf("%s: %v", strings.Join(args, " "), time.Since(began).Round(time.Second)) }()
-	return k.Argon(k.S(1), args...)
-}
-
 // awaitKVM waits until a server is alive and has found its KVM to work.
 func (k *kvmCluster) awaitKVM(h *harness.EmulatedHost) {
 	k.T.Helper()
-	k.Eventually(h.Name+" is alive and has KVM", func() bool {
-		res, _ := k.API(k.S(1)).Servers.GetServer(k.T.Context(), &argonv1.GetServerRequest{Name: h.Name})
-		v := res.GetServer()
-		return v.GetAlive() && v.GetServer().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM
+	awaitLiveServer(k.Cluster, h.Name, "has KVM", func(s *argonv1.Server) bool {
+		return s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM
 	})
 }
 
-// home returns the server on which the machine runs under KVM, and the other server.
+// home also checks that the machine runs under KVM.
 func (k *kvmCluster) home() (home, other *harness.EmulatedHost) {
 	k.T.Helper()
-	on := k.Running(k.S(1), "web", "s1")
-	if v, err := k.Machine(k.S(1), "web"); v.GetMachine().GetStatus().GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM {
-		k.T.Fatalf("the machine does not use KVM: %v, %v", v.GetMachine().GetStatus(), err)
+	home, other = k.nestedCluster.home()
+	v, err := k.Machine(k.S(1), "web")
+	if status := v.GetMachine().GetStatus(); status.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM {
+		k.T.Fatalf("the machine does not use KVM: %v, %v", status, err)
 	}
-	if on == k.hosts[0].Name {
-		return k.hosts[0], k.hosts[1]
-	}
-	return k.hosts[1], k.hosts[0]
+	return home, other
 }
 
 func (k *kvmCluster) createGuest() *harness.Watcher {
@@ -97,24 +84,12 @@ func TestKVMMigration(t *testing.T) {
 		awaitBoot(k.Cluster, w, 1)
 	}
 
-	home, other := k.home()
-	home.Run("sysctl vm.unprivileged_userfaultfd=1 && systemctl reload argon")
-	awaitBoot(k.Cluster, w, 1)
-	before, _ := w.Last()
-	k.argon("machine", "checkpoint", "web", "--name", "then")
+	k.restoreCheckpoint(w, "sysctl vm.unprivileged_userfaultfd=1 && systemctl reload argon")
+	k.home()
 	checkpoint := getCheckpoint(k.Cluster, k.S(1), "then").GetCheckpoint()
 	t.Logf("the checkpoint paused the guest for %v", checkpoint.GetPause().AsDuration())
 	if reason := checkpoint.GetPauseReason(); reason != "" {
 		t.Errorf("the checkpoint was not live: %s", reason)
-	}
-	awaitBoot(k.Cluster, w, 1)
-	w.Stop()
-	k.argon("machine", "stop", "web", "--force")
-	k.argon("machine", "resume", "web", "--from", "then", "--on", other.Name)
-	w = k.Watch(8080, k.S(1))
-	awaitBoot(k.Cluster, w, 1)
-	if after := w.Reports()[0]; after.Boot != before.Boot || after.Count < before.Count {
-		t.Fatalf("restored %+v, want the continuation of %+v", after, before)
 	}
 }
 
@@ -137,6 +112,9 @@ func TestKVMRestarts(t *testing.T) {
 		k.Healthy(k.S(1), "web")
 		t.Logf("%s is back", home.Name)
 	}
+	_, rebootedLast := k.home()
+	k.MigrateTo(k.S(1), "web", rebootedLast.Name)
+	k.home()
 }
 
 // TestKVMFaults makes a guest's server fail. No write may be lost, and the guest must keep using KVM.
@@ -146,6 +124,11 @@ func TestKVMFaults(t *testing.T) {
 	home, _ := k.home()
 	k.exhaustMemory(home)
 	awaitBoot(k.Cluster, w, 2)
+	for _, reason := range []string{"server-lost", "server-fenced"} {
+		if events := k.Events(k.S(1), reason, time.Time{}); len(events) > 0 {
+			t.Errorf("the lack of memory has stalled the daemon: %v", events)
+		}
+	}
 
 	k.Healthy(k.S(1), "web")
 	home, other := k.home()
@@ -175,9 +158,6 @@ func (k *kvmCluster) exhaustMemory(h *harness.EmulatedHost) {
 	}
 	if got := h.Run(daemonPID); got != daemon {
 		k.T.Errorf("the daemon's PID changed from %s to %s", daemon, got)
-	}
-	if lost := k.Events(k.S(1), "server-lost", time.Time{}); len(lost) > 0 {
-		k.T.Errorf("the lack of memory has stalled the daemon: %v", lost)
 	}
 }
 
@@ -236,7 +216,8 @@ func (k *kvmCluster) crashKVM() {
 func TestKVMBurnIn(t *testing.T) {
 	k := newKVMCluster(t)
 	k.hosts[0].Timeout = time.Hour
-	k.hosts[0].Run("argon cluster burn-in --timeout 15m -o json 2>&1 >/data/report | cat") // A pipe gets no spinner.
+	const burnIn = "argon cluster burn-in --timeout 15m -o json >/data/report 2>/data/log || ! cat /data/log /data/report"
+	k.hosts[0].Run(burnIn)
 	outcomes := burnInOutcomes(t, k.hosts[0].Run("cat /data/report"))
 	for _, h := range k.hosts {
 		for _, check := range append([]string{"share mount", "share files"}, serverChecks...) {

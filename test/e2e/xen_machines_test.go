@@ -16,7 +16,7 @@ import (
 // TestXenMachines checks that the features of ordinary machines work on Xen.
 func TestXenMachines(t *testing.T) {
 	x, image := newXenCluster(t, "xen1"), harness.XenImage(t)
-	x.repairDriver(x.hosts["xen1"])
+	x.repairDriver(x.hosts[0])
 	x.refuseBadGuests(image)
 
 	// The imported boot disk has no partition table. The guest counts on the second disk.
@@ -40,7 +40,7 @@ func TestXenMachines(t *testing.T) {
 
 	x.argon("machine", "set", "web", "--cpu-cap", "90%")
 	x.Eventually("Xen has the CPU limits", func() bool {
-		return regexp.MustCompile(`web\S* +\d+ +512 +90`).MatchString(x.hosts["xen1"].Run("xl sched-credit2"))
+		return regexp.MustCompile(`web\S* +\d+ +512 +90`).MatchString(x.hosts[0].Run("xl sched-credit2"))
 	})
 	x.refuses("do not support disk limits", "machine", "set", "web", "--disk-iops", "100")
 	x.hotplug(sees)
@@ -53,7 +53,7 @@ func TestXenMachines(t *testing.T) {
 	awaitBoot(x.Cluster, w, 2)
 
 	// After the supervisor is killed, its domain must be destroyed before the watchdog fires.
-	host := x.hosts["xen1"]
+	host := x.hosts[0]
 	host.Run("kill -9 $(cat /run/argon-xen/owner); sleep 1; argon xen-cleanup; ! xl list | grep web && (argon server >/dev/null 2>&1 &)")
 	awaitBoot(x.Cluster, w, 3)
 

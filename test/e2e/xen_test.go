@@ -1,11 +1,9 @@
 package e2e_test
 
 import (
-	"cmp"
 	"fmt"
 	"net"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -40,32 +38,24 @@ func checkXenConformance(t *testing.T, system harness.System) {
 const emulatedLease = 20 * time.Second
 
 // xenCluster has a QEMU server (s1), a witness (s2) and nested Xen servers.
-type xenCluster struct {
-	*harness.Cluster
-	hosts map[string]*harness.EmulatedHost
-}
+type xenCluster struct{ nestedCluster }
 
 func newXenCluster(t *testing.T, names ...string) *xenCluster {
 	harness.NeedRoot(t)
 	image := harness.XenImage(t)
 	c := harness.Up(t, devcluster.Options{Servers: 2, Witness: true, Netns: true, Settings: &argonv1.Settings{Lease: durationpb.New(emulatedLease)}})
 	c.WatchInterval = time.Second
-	x := &xenCluster{c, map[string]*harness.EmulatedHost{}}
+	x := &xenCluster{nestedCluster{Cluster: c}}
 	for n, name := range names {
-		x.hosts[name] = c.AddServer(harness.Xen417, n, name, harness.Binary(t))
+		x.hosts = append(x.hosts, c.AddServer(harness.Xen417, n, name, harness.Binary(t)))
 	}
 	x.argon("image", "import", "guest", image)
 	x.refuses("no available server has Xen with support for mode pv", "machine", "create", "web", "--image", "guest", "--hypervisor", "xen", "--xen-mode", "pv")
-	for _, name := range names {
-		x.hosts[name].Join(c, "--roles", "compute,store") // etcd would use all of a nested dom0's CPU.
-		x.awaitServer(name)
+	for _, h := range x.hosts {
+		h.Join(c, "--roles", "compute,store") // etcd would use all of a nested dom0's CPU.
+		x.awaitServer(h.Name)
 	}
 	return x
-}
-
-func (x *xenCluster) argon(args ...string) string {
-	x.T.Helper()
-	return x.Argon(x.S(1), args...)
 }
 
 func (x *xenCluster) refuses(want string, args ...string) {
@@ -85,17 +75,6 @@ func checkRefused(c *harness.Cluster, want string, args ...string) {
 	}
 }
 
-// awaitCapability waits until a server is alive and has a capability.
-func awaitCapability(c *harness.Cluster, name string, capability argonv1.Capability) {
-	c.T.Helper()
-	c.Eventually(fmt.Sprintf("server %s is alive and has %v", name, capability), func() bool {
-		status, _ := c.Status(c.S(1))
-		return slices.ContainsFunc(status.GetServers(), func(v *argonv1.ServerView) bool {
-			return v.GetAlive() && v.GetServer().GetMeta().GetName() == name && record.HasCapability(v.GetServer(), capability)
-		})
-	})
-}
-
 func (x *xenCluster) awaitServer(name string) {
 	x.T.Helper()
 	awaitCapability(x.Cluster, name, argonv1.Capability_CAPABILITY_XEN_PV)
@@ -104,9 +83,8 @@ func (x *xenCluster) awaitServer(name string) {
 // repairDriver starts a daemon that cannot use Xen, and removes the cause. The server must notice that without help.
 func (x *xenCluster) repairDriver(h *harness.EmulatedHost) {
 	h.Run("rmmod nbd && modprobe nbd max_part=1 && " + killDaemon)
-	x.Eventually(h.Name+" has lost Xen", func() bool {
-		res, err := x.API(x.S(1)).Servers.GetServer(x.T.Context(), &argonv1.GetServerRequest{Name: h.Name})
-		return err == nil && !record.HasCapability(res.GetServer().GetServer(), argonv1.Capability_CAPABILITY_XEN_PV)
+	awaitLiveServer(x.Cluster, h.Name, "has lost Xen", func(s *argonv1.Server) bool {
+		return !record.HasCapability(s, argonv1.Capability_CAPABILITY_XEN_PV)
 	})
 	h.Run("rmmod nbd")
 	x.awaitServer(h.Name)
@@ -114,34 +92,12 @@ func (x *xenCluster) repairDriver(h *harness.EmulatedHost) {
 
 const killDaemon = `kill -9 $(busybox ps | awk '/role=[d]aemon/ { print $1 }')`
 
-// home returns the host that runs the machine, and the other Xen host.
-func (x *xenCluster) home() (home, other *harness.EmulatedHost) {
-	if x.Running(x.S(1), "web", "s1") == "xen1" {
-		return x.hosts["xen1"], x.hosts["xen2"]
-	}
-	return x.hosts["xen2"], x.hosts["xen1"]
-}
-
-// awaitBoot waits until the guest has written more records in its nth boot. It fails the test if
-// the guest has lost a record, or has answered from an earlier boot.
-func awaitBoot(c *harness.Cluster, w *harness.Watcher, boot int) {
-	c.T.Helper()
-	from := w.Highest()
-	c.Eventually(fmt.Sprintf("the guest counts in boot %d", boot), func() bool {
-		boots, err := w.Boots()
-		if err = cmp.Or(err, w.Err()); err != nil || len(boots) > boot {
-			c.T.Fatalf("boot %d, want %d: %v", len(boots), boot, err)
-		}
-		return len(boots) == boot && w.Highest() > from+5
-	})
-}
-
 // TestXenCluster moves a PV guest between two Xen servers in every way that Argon has.
 func TestXenCluster(t *testing.T) {
 	x := newXenCluster(t, "xen1", "xen2")
 	w := x.createGuest("pv")
 	x.migrate(w, 5)
-	x.failOver(x.restoreCheckpoint(w))
+	x.failOver(x.restoreCheckpoint(w, killDaemon))
 }
 
 // TestXenPreCopy migrates a PVH guest, which keeps running while its memory is copied.
@@ -214,29 +170,6 @@ func (x *xenCluster) migrate(w *harness.Watcher, times int) {
 		}
 		x.T.Logf("migration %d took %v; suspended for %v; no new record for %v", i+1, m.Took, m.QEMU, w.LongestPause())
 	}
-}
-
-// restoreCheckpoint restores a checkpoint on the other server. It returns a new watcher, because a
-// restore takes the counter back.
-func (x *xenCluster) restoreCheckpoint(w *harness.Watcher) *harness.Watcher {
-	home, other := x.home()
-	// The checkpoint is taken by a daemon that has had to find the domain again.
-	home.Run(killDaemon)
-	time.Sleep(2 * x.WatchInterval)
-	awaitBoot(x.Cluster, w, 1)
-	before, _ := w.Last()
-	x.T.Log(x.argon("machine", "checkpoint", "web", "--name", "then"))
-	awaitBoot(x.Cluster, w, 1)
-	w.Stop()
-	x.argon("machine", "stop", "web")
-	x.argon("machine", "resume", "web", "--from", "then", "--on", other.Name)
-	w = x.Watch(8080, x.S(1))
-	awaitBoot(x.Cluster, w, 1)
-	after := w.Reports()[0]
-	if now, _ := x.home(); now != other || after.Boot != before.Boot || after.Count < before.Count {
-		x.T.Fatalf("restored %+v on %s, want the continuation of %+v on %s", after, now.Name, before, other.Name)
-	}
-	return w
 }
 
 // takeOver injects a fault into the machine's server. It calls fenced as soon as the machine has
