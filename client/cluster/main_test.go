@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -61,7 +62,10 @@ func serve(t testing.TB, etcd *clientv3.Client, app string, index int) (path str
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &services.Server{AppEtcd: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: slog.New(slog.DiscardHandler)}
+	c := &services.Server{
+		AppEtcd: func(context.Context) (*clientv3.Client, error) { return etcd, nil },
+		Lease:   func() time.Duration { return time.Second }, Log: slog.New(slog.DiscardHandler),
+	}
 	done := make(chan error)
 	go func() {
 		done <- c.Serve(ctx, ln, services.Instance{AppID: app, App: app, Index: index, Instances: 3, Epoch: 1, Server: "s1"})

@@ -107,7 +107,7 @@ func TestPublishedStateIsImmutable(t *testing.T) {
 
 func TestTimeout(t *testing.T) {
 	for failures, want := range map[int]time.Duration{1: watchIdleTimeout, 2: 2 * watchIdleTimeout, 4: minRequestTimeout, 1 << 40: minRequestTimeout} {
-		if got := pageTimeout(failures); got != want {
+		if got := NewView(NewStore(nil), nil).pageTimeout(failures); got != want {
 			t.Errorf("pageTimeout(%d) = %s, want %s", failures, got, want)
 		}
 	}

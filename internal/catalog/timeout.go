@@ -22,11 +22,15 @@ func (s *Store) WithTimeout(ctx context.Context) (context.Context, context.Cance
 }
 
 func (e etcd) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	timeout := minRequestTimeout
-	if e.settings != nil {
-		timeout = max(timeout, record.Lease(e.settings.Load())/3)
+	return context.WithTimeout(ctx, e.requestTimeout())
+}
+
+// requestTimeout grows more slowly than View.Timeout, so that a long lease leaves time for retries.
+func (e etcd) requestTimeout() time.Duration {
+	if e.settings == nil {
+		return minRequestTimeout
 	}
-	return context.WithTimeout(ctx, timeout)
+	return max(minRequestTimeout, record.Lease(e.settings.Load())/3)
 }
 
 // ScaleTimeout scales a timeout d, chosen for a small cluster, to a cluster with the given number

@@ -37,6 +37,9 @@ func TestRequestTimeoutFollowsTheView(t *testing.T) {
 				t.Errorf("lease of %v: got %v, want %v", lease, time.Until(deadline), want)
 			}
 			cancel()
+			if got := view.pageTimeout(100); got != want {
+				t.Errorf("lease of %v: got %v for a page, want %v", lease, got, want)
+			}
 		}
 	})
 }

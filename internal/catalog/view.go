@@ -198,7 +198,7 @@ func (v *View) Run(ctx context.Context) error {
 	v.ended = ended
 	v.mu.Unlock()
 	for failures := 1; ; failures++ {
-		followed, err := v.followSource(ctx, pageTimeout(failures))
+		followed, err := v.followSource(ctx, v.pageTimeout(failures))
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -234,8 +234,8 @@ func (v *View) idleTimeout() time.Duration { return v.Timeout(v.baseIdleTimeout)
 
 // pageTimeout returns the timeout for reading one page of the catalog. It starts short, because a
 // retry may reach a different etcd member.
-func pageTimeout(failures int) time.Duration {
-	return min(watchIdleTimeout<<min(failures-1, 10), minRequestTimeout)
+func (v *View) pageTimeout(failures int) time.Duration {
+	return min(watchIdleTimeout<<min(failures-1, 10), v.store.etcd.requestTimeout())
 }
 
 // follow loads the catalog if necessary and then applies changes until an error occurs. The boolean
@@ -408,7 +408,8 @@ func (v *View) load(ctx context.Context, timeout time.Duration) (*State, error) 
 	for {
 		opts := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(pageSize)}
 		if st != nil {
-			opts, timeout = append(opts, clientv3.WithRev(st.Revision), clientv3.WithLimit(laterPageSize)), minRequestTimeout
+			opts = append(opts, clientv3.WithRev(st.Revision), clientv3.WithLimit(laterPageSize))
+			timeout = v.store.etcd.requestTimeout()
 		}
 		page, cancel := context.WithTimeout(ctx, timeout)
 		res, err := v.store.etcd.Get(page, from, opts...)

@@ -254,7 +254,10 @@ func (s *testServer) socketResponseContains(appID, path, want string) bool {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	etcd := s.appEtcd()
-	c := &services.Server{AppEtcd: func(context.Context) (*clientv3.Client, error) { return etcd, nil }, Log: s.options.Log}
+	c := &services.Server{
+		AppEtcd: func(context.Context) (*clientv3.Client, error) { return etcd, nil },
+		Lease:   func() time.Duration { return time.Second }, Log: s.options.Log,
+	}
 	serving.Go(func() { _ = c.Serve(ctx, ln, services.Instance{AppID: appID}) })
 	res, err := (&http.Client{Timeout: timeout}).Get("http://" + ln.Addr().String() + path)
 	if err != nil {

@@ -44,7 +44,8 @@ func (w *testCluster) startAppServices() []*client.Client {
 			w.t.Fatal(err)
 		}
 		c := &services.Server{
-			AppEtcd: func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, s.view) }, Log: s.options.Log,
+			AppEtcd: func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, s.view) },
+			Lease:   func() time.Duration { return time.Second }, Log: s.options.Log,
 		}
 		var serving sync.WaitGroup
 		serving.Go(func() {

@@ -33,7 +33,7 @@ type Server struct {
 	// AppEtcd returns a client of the etcd cluster that stores app data, waiting until one is
 	// available.
 	AppEtcd func(context.Context) (*clientv3.Client, error)
-	// Lease, if not nil, returns the cluster's lease period. Sessions last at least as long, because an
+	// Lease returns the cluster's lease period. Sessions last at least as long, because an
 	// administrator lengthens the lease for slow servers or links.
 	Lease func() time.Duration
 	Log   *slog.Logger

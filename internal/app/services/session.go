@@ -108,10 +108,7 @@ func (d *backend) maintainSession() {
 // openSession grants an etcd lease and adds the instance to its app's list of live instances
 // (/members).
 func (d *backend) openSession(ctx context.Context) (l *session, until time.Duration, err error) {
-	ttl := minSessionTTL
-	if d.server.Lease != nil {
-		ttl = max(ttl, d.server.Lease().Truncate(time.Second)) // etcd counts whole seconds.
-	}
+	ttl := max(minSessionTTL, d.server.Lease().Truncate(time.Second)) // etcd counts whole seconds.
 	ctx, cancel := context.WithTimeout(ctx, ttl)
 	defer cancel()
 	until = boottime.Now() + ttl

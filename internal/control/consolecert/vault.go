@@ -88,8 +88,6 @@ func (v Vault) Put(ctx context.Context, st *catalog.State, txn *catalog.Txn, c C
 
 // Describe writes a certificate's public details and the last ACME failure to the cluster record.
 func (v Vault) Describe(ctx context.Context, c Certificate, problem string) (*argonv1.Cluster, error) {
-	ctx, cancel := v.Store.WithTimeout(ctx)
-	defer cancel()
 	return v.Store.ChangeCluster(ctx, func(cluster *argonv1.Cluster) { cluster.Console = c.status(cluster.GetConsole(), problem) })
 }
 

@@ -66,9 +66,7 @@ func (s Access) SetIdentityProvider(ctx context.Context, req *argonv1.SetIdentit
 	if err != nil {
 		return nil, err
 	}
-	bounded, cancel := s.Parts.Store.WithTimeout(ctx)
-	defer cancel()
-	if _, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) { c.IdentityProvider = settings }); err != nil {
+	if _, err := s.Parts.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.IdentityProvider = settings }); err != nil {
 		return nil, ops.QuorumError(ctx, err)
 	}
 	_, err = s.Parts.CurrentState(ctx) // Wait until this server enforces the change.

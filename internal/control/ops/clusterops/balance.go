@@ -130,9 +130,7 @@ func (s Cluster) RunBalance(ctx context.Context, _ *argonv1.RunBalanceRequest) (
 	if len(res.GetMoves()) == 0 {
 		return res, nil
 	}
-	bounded, cancel := s.Parts.Store.WithTimeout(ctx)
-	defer cancel()
-	if _, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) { c.RebalanceRequested = timestamppb.New(now) }); err != nil {
+	if _, err := s.Parts.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.RebalanceRequested = timestamppb.New(now) }); err != nil {
 		return nil, ops.QuorumError(ctx, err)
 	}
 	return res, nil

@@ -46,9 +46,7 @@ func (s Cluster) setHaPaused(ctx context.Context, paused bool) (*argonv1.HaStatu
 	if (st.Cluster.GetHaPaused() != nil) == paused {
 		return apiview.HaStatus(st), nil
 	}
-	bounded, cancel := s.Parts.Store.WithTimeout(ctx)
-	defer cancel()
-	c, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) {
+	c, err := s.Parts.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		if c.HaPaused = nil; paused {
 			c.HaPaused = timestamppb.New(s.Parts.Now())
 		}

@@ -17,10 +17,8 @@ func (s Cluster) ShutDownCluster(ctx context.Context, _ *argonv1.ShutDownCluster
 	if err != nil {
 		return nil, err
 	}
-	bounded, cancel := s.Parts.Store.WithTimeout(ctx)
-	defer cancel()
 	var repeated bool
-	c, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) {
+	c, err := s.Parts.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		repeated = record.ShuttingDown(c)
 		c.Shutdown = clustershutdown.Begin(c.GetShutdown(), catalog.NewID(), s.Parts.Now())
 	})
@@ -37,10 +35,8 @@ func (s Cluster) ShutDownCluster(ctx context.Context, _ *argonv1.ShutDownCluster
 
 // CancelClusterShutdown lets the workloads that a shutdown has stopped start again.
 func (s Cluster) CancelClusterShutdown(ctx context.Context, _ *argonv1.CancelClusterShutdownRequest) (*argonv1.CancelClusterShutdownResponse, error) {
-	bounded, cancel := s.Parts.Store.WithTimeout(ctx)
-	defer cancel()
 	res := &argonv1.CancelClusterShutdownResponse{}
-	c, err := s.Parts.Store.ChangeCluster(bounded, func(c *argonv1.Cluster) {
+	c, err := s.Parts.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		if res.Canceled = record.ShuttingDown(c); res.Canceled {
 			c.Shutdown.Phase = record.ShutdownStarting
 		}

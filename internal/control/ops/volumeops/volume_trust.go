@@ -62,8 +62,6 @@ func initialTrust(st *catalog.State, want CreateOptions) (argonv1.VolumeTrust, e
 // called before an import or a client writes to the volume. The caller must already have attached
 // the volume with Connect. That attachment makes TrustVolume fail until the writing is done.
 func distrust(ctx context.Context, p *ops.Parts, id string) error {
-	ctx, cancel := p.Store.WithTimeout(ctx)
-	defer cancel()
 	_, err := p.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
 		v.Trust = untrusted
 		return nil
