@@ -42,8 +42,8 @@ func New(
 	return &Meter{serverID: serverID, runner: runner, domains: domains, state: state, volumes: volumes, guestMemory: guestMemory}
 }
 
-// workTimeout bounds the time to list the running workloads.
-const workTimeout = time.Second
+// workTimeout bounds the time to list the running workloads. It allows for a slow, busy server.
+const workTimeout = 10 * time.Second
 
 // Measure returns the recent average usage of each running workload.
 func (w *Meter) Measure() ([]*argonv1.WorkloadUsage, error) {

@@ -58,6 +58,10 @@ const keepAliveTime = 10 * time.Second
 
 const pingTimeout = 3 * time.Second
 
+// handshakeTimeout is only a backstop, because silenceWatch ends the handshake with a hung server. A busy server has
+// to work through every handshake that its clients abandon, and would never catch up with impatient ones.
+const handshakeTimeout = 30 * time.Second
+
 // NewClient creates an etcd client that fails over between the endpoints. scale may be nil. If paths is not nil, the
 // client also fails over between the two addresses of each endpoint.
 func NewClient(creds *pki.Credentials, endpoints []string, scale Scale, paths *multipath.Monitor) (*clientv3.Client, error) {
@@ -74,7 +78,7 @@ func NewClient(creds *pki.Credentials, endpoints []string, scale Scale, paths *m
 			grpc.WithConnectParams(grpc.ConnectParams{
 				// Reconnect quickly to a server that comes back.
 				Backoff:           grpcbackoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
-				MinConnectTimeout: pingTimeout,
+				MinConnectTimeout: handshakeTimeout,
 			}),
 			grpc.WithChainUnaryInterceptor(refusalObserver{creds}.observeUnary, withLeader), grpc.WithContextDialer(silence.dial),
 			grpc.WithChainStreamInterceptor(refusalObserver{creds}.observeStream),

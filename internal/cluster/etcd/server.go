@@ -173,7 +173,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		s.stopClients()
 		stalls.calls.Wait()
 	})
-	go s.watch(log)
+	go s.watch(c.Scale, log)
 	if err := s.useDataNetwork(streams, c, clients, log); err != nil {
 		s.close()
 		return nil, err
@@ -182,13 +182,13 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 }
 
 // watch detects that etcd has stopped, and periodically closes silent peer streams.
-func (s *Server) watch(log *slog.Logger) {
+func (s *Server) watch(scale Scale, log *slog.Logger) {
 	defer close(s.done)
 	errLog := loop.ErrorLog{Log: log, Message: "failed to close unresponsive etcd peer streams"}
 	for {
 		select {
-		case <-time.After(backoff.UntilNextTick(streamCheckInterval)):
-			errLog.Report(context.Background(), closeStreams(s.Embedded.Server.Cluster().Members(), silent))
+		case <-time.After(backoff.UntilNextTick(scale.of(streamCheckInterval))):
+			errLog.Report(context.Background(), closeStreams(s.Embedded.Server.Cluster().Members(), scale.silent))
 		case <-s.Embedded.Server.StopNotify():
 			close(s.failed)
 			return

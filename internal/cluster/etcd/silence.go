@@ -50,6 +50,8 @@ func (s Scale) of(d time.Duration) time.Duration {
 // dial is a gRPC dialer. The connection that it returns is closed automatically if the server
 // hangs.
 func (w *silenceWatch) dial(ctx context.Context, address string) (net.Conn, error) {
+	ctx, endDial := context.WithTimeout(ctx, pingTimeout)
+	defer endDial()
 	conn, err := w.paths.Dial(ctx, address, "")
 	if err != nil {
 		return nil, err

@@ -7,12 +7,18 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"io"
 	"math/big"
 	"net"
+	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
 // listener is a server that completes TLS handshakes until it hangs, and never sends anything else.
@@ -131,5 +137,47 @@ func TestSilenceAfterClose(t *testing.T) {
 	}
 	if err := c.Close(); err != nil {
 		t.Error(err)
+	}
+}
+
+func tenfold(d time.Duration) time.Duration { return 10 * d }
+
+func TestLongLeaseAllowsSlowHandshake(t *testing.T) {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	cli, err := NewClient(&pki.Credentials{}, []string{"https://" + ln.Addr().String()}, tenfold, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cli.Close()
+	conn, err := ln.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(pingTimeout + time.Second))
+	if _, err := io.Copy(io.Discard, conn); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("the client has abandoned its handshake: %v", err)
+	}
+}
+
+func TestSilentStream(t *testing.T) {
+	for name, tt := range map[string]struct {
+		scale              Scale
+		receivedMs, sentMs uint32
+		want               bool
+	}{
+		"between heartbeats":      {nil, 1700, 60000, false},
+		"silent":                  {nil, 3000, 60000, true},
+		"awaiting a response":     {nil, 3000, 2900, false},
+		"slow, with a long lease": {tenfold, 3000, 60000, false},
+		"dead, with a long lease": {tenfold, 30000, 60000, true},
+	} {
+		if got := tt.scale.silent(&unix.TCPInfo{Last_data_recv: tt.receivedMs, Last_data_sent: tt.sentMs}); got != tt.want {
+			t.Errorf("%s: got %v, want %v", name, got, tt.want)
+		}
 	}
 }

@@ -76,9 +76,12 @@ func closeIfStalled(fd int, ports map[int]bool, stalled func(*unix.TCPInfo) bool
 // silent reports whether a connection has received no data for too long. It returns true only if
 // the last data on the connection came from the peer. A connection that is sending a snapshot or
 // awaiting a response therefore never counts as silent.
-func silent(info *unix.TCPInfo) bool {
+//
+// A handshake that this server is too busy to continue looks the same. Closing it would cause another handshake, and so
+// sustain the overload. The limit therefore grows with the lease.
+func (s Scale) silent(info *unix.TCPInfo) bool {
 	heard := time.Duration(info.Last_data_recv) * time.Millisecond
-	return heard >= streamSilence && info.Last_data_sent >= info.Last_data_recv
+	return heard >= s.of(streamSilence) && info.Last_data_sent >= info.Last_data_recv
 }
 
 // remotePort returns the remote port of a TCP connection, or 0 if fd is not one.
