@@ -257,6 +257,8 @@ func serverRole(v *argonv1.ServerView) string {
 		return role + ", witness"
 	}
 	switch {
+	case record.LacksRole(s, record.RoleCompute) && record.LacksRole(s, record.RoleStore):
+		return role + ", vote only"
 	case record.LacksRole(s, record.RoleCompute):
 		return role + ", store only"
 	case record.LacksRole(s, record.RoleStore):
