@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"fmt"
 	"iter"
 	"slices"
 	"strings"
@@ -65,6 +66,16 @@ func NamedIn[T any](r *Records[T], project, name string) T {
 	}
 	var none T
 	return none
+}
+
+// FreeName returns the wanted name, with a numeric suffix if a record in the project already has that name.
+func FreeName[T any](r *Records[*T], project, wanted string) string {
+	const maxStem = 56 // This leaves space for the suffix.
+	name := wanted
+	for n := 2; NamedIn(r, project, name) != nil; n++ {
+		name = fmt.Sprintf("%.*s-%d", maxStem, wanted, n)
+	}
+	return name
 }
 
 // IDOfName returns the ID of the record with the given kind and name, or "" if there is none. It ignores the

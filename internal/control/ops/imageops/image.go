@@ -160,7 +160,7 @@ func RecordImage(ctx context.Context, p *ops.Parts, id string, header *argonv1.I
 	tried := false
 	err := p.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		tried = false
-		name := freeName(st, header.GetName())
+		name := catalog.FreeName(&st.Images, st.Project(), header.GetName())
 		if name != header.GetName() && !header.GetAutomatic() {
 			return ops.AlreadyExists("image", header.GetName())
 		}

@@ -1,7 +1,6 @@
 package imageops
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -62,14 +61,4 @@ func moveTags(st *catalog.State, txn *catalog.Txn, to *argonv1.Image, tags ...st
 	}
 	to.Tags = append(slices.DeleteFunc(to.Tags, moves), tags...)
 	to.Tags = to.Tags[max(0, len(to.Tags)-maxTags):]
-}
-
-// freeName returns the wanted name, with a numeric suffix if an image already has that name.
-func freeName(st *catalog.State, wanted string) string {
-	const maxStem = 56 // leaves space for the suffix
-	name := wanted
-	for n := 2; catalog.Named(&st.Images, name) != nil; n++ {
-		name = fmt.Sprintf("%.*s-%d", maxStem, wanted, n)
-	}
-	return name
 }

@@ -102,18 +102,19 @@ func NewCheckpoint(st *catalog.State, m *argonv1.Machine, name string, purpose a
 	if err != nil {
 		return nil, nil, err
 	}
+	name = cmp.Or(name, defaultCheckpointName(st, m, now))
 	return &argonv1.Checkpoint{
-		Meta:      &argonv1.Meta{Id: ids.Checkpoint, Project: m.GetMeta().GetProject(), Name: cmp.Or(name, nameAt(m, now)), Created: timestamppb.New(now)},
+		Meta:      &argonv1.Meta{Id: ids.Checkpoint, Project: m.GetMeta().GetProject(), Name: name, Created: timestamppb.New(now)},
 		MachineId: m.GetMeta().GetId(), State: argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED, Purpose: purpose,
 		MemoryVolumeId: ids.Memory,
 	}, memory, nil
 }
 
-// nameAt returns the default checkpoint name for a machine at the given time.
-func nameAt(m *argonv1.Machine, now time.Time) string {
-	const most = 63 - len("-20060102-150405")
-	name := m.GetMeta().GetName()
-	return name[:min(len(name), most)] + now.UTC().Format("-20060102-150405")
+// defaultCheckpointName returns an unused name that consists of the machine's name and the time.
+func defaultCheckpointName(st *catalog.State, m *argonv1.Machine, now time.Time) string {
+	suffix := now.UTC().Format("-20060102-150405")
+	name := fmt.Sprintf("%.*s%s", 63-len(suffix), m.GetMeta().GetName(), suffix)
+	return catalog.FreeName(&st.Checkpoints, m.GetMeta().GetProject(), name)
 }
 
 // CheckpointsOf lists a machine's checkpoints, oldest first.
