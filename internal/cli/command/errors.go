@@ -69,7 +69,11 @@ func DescribeError(err error) string {
 	case errors.Is(err, context.Canceled):
 		text = "interrupted"
 	case errors.As(err, &api):
-		text = describeAPI(api)
+		// The server's message replaces the context that callers have added, but not their advice after a semicolon.
+		_, advice, advised := strings.Cut(text, api.Error()+"; ")
+		if text = describeAPI(api); advised {
+			text += "; " + advice
+		}
 	}
 	return strings.Join(strings.Fields(text), " ")
 }

@@ -3,6 +3,7 @@ package command
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"net"
 	"strings"
@@ -25,5 +26,13 @@ func TestCertificateErrors(t *testing.T) {
 		if !strings.Contains(got, want) || strings.Contains(got, "that it is running") {
 			t.Errorf("%v: %s", err, got)
 		}
+	}
+}
+
+func TestAdviceFollowsServerError(t *testing.T) {
+	refused := connect.NewWireError(connect.CodeFailedPrecondition, errors.New("it is in use"))
+	got := DescribeError(fmt.Errorf("remove share: %w; retry with --force", refused))
+	if want := "it is in use; retry with --force"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
