@@ -102,6 +102,13 @@ func AtRest(m *argonv1.Machine) bool {
 	return m.GetStatus().GetState() == idleState && m.GetStatus().GetServerId() == m.GetAssignment().GetServerId() && observedNow(m)
 }
 
+// Stopped reports whether a stop is complete. A machine stays assigned for a moment after its server has reported
+// the stop, and the operations that need a stopped machine refuse it until then.
+func Stopped(m *argonv1.Machine) bool {
+	unassigned := m.GetAssignment().GetServerId() == ""
+	return unassigned && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED
+}
+
 // Active reports whether a machine is running or about to run.
 func Active(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() != "" || ToRun(m) }
 

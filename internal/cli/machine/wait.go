@@ -39,10 +39,8 @@ func untilRestarted(placement uint64) waitGoal {
 }
 
 // UntilStopped is the goal of a stop.
-func UntilStopped() waitGoal { return waitGoal{isStopped, argonv1.DesiredState_DESIRED_STATE_STOPPED} }
-
-func isStopped(m *argonv1.Machine) bool {
-	return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED
+func UntilStopped() waitGoal {
+	return waitGoal{record.Stopped, argonv1.DesiredState_DESIRED_STATE_STOPPED}
 }
 
 // waitAndPrint waits until the machine reaches the goal, and prints it.

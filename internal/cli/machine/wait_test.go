@@ -33,7 +33,9 @@ func TestWaitForMachine(t *testing.T) {
 		paused   = argonv1.MachineState_MACHINE_STATE_PAUSED
 		failed   = argonv1.MachineState_MACHINE_STATE_FAILED
 		stopping = argonv1.MachineState_MACHINE_STATE_STOPPING
+		stopped  = argonv1.MachineState_MACHINE_STATE_STOPPED
 	)
+	assigned := func(v *argonv1.MachineView) { v.Machine.Assignment = &argonv1.Assignment{ServerId: "s1"} }
 	copied := func(line string) func(*argonv1.MachineView) {
 		return func(v *argonv1.MachineView) { v.Activity = []string{line} }
 	}
@@ -102,7 +104,11 @@ func TestWaitForMachine(t *testing.T) {
 		{"slow stop", cliflag.Wait{}, UntilStopped(), []look{
 			{0, is(stopping, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
 			{599, is(stopping, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
-			{601, is(argonv1.MachineState_MACHINE_STATE_STOPPED, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
+			{601, is(stopped, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 600*time.Second))},
+		}, ""},
+		{"stopped, but still assigned", cliflag.Wait{}, UntilStopped(), []look{
+			{0, is(stopped, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 0), assigned)},
+			{1, is(stopped, "", wanted(argonv1.DesiredState_DESIRED_STATE_STOPPED, 0))},
 		}, ""},
 		{"no wait", cliflag.Wait{NoWait: true}, UntilRunning(), []look{{0, is(failed, "")}}, ""},
 	} {

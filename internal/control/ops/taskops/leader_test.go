@@ -36,6 +36,7 @@ func TestDetachedOutcomes(t *testing.T) {
 		{argonv1connect.MachineServiceStartMachineProcedure, canceled, `run{desired:DESIRED_STATE_STOPPED}`},
 		{argonv1connect.MachineServiceRestartMachineProcedure, running, `run{desired:DESIRED_STATE_RUNNING} assignment{server_id:"a" epoch:1 move{from_server_id:"a" epoch:1}} status{state:MACHINE_STATE_RUNNING server_id:"a" epoch:1}`},
 		{argonv1connect.MachineServiceRestartMachineProcedure, succeeded, `assignment{server_id:"a" epoch:2} status{state:MACHINE_STATE_RUNNING server_id:"a" epoch:2}`},
+		{argonv1connect.MachineServiceStopMachineProcedure, running, `assignment{server_id:"a"} status{state:MACHINE_STATE_STOPPED}`},
 		{argonv1connect.MachineServiceStopMachineProcedure, succeeded, `status{state:MACHINE_STATE_STOPPED}`},
 		{argonv1connect.MachineServiceMigrateMachineProcedure, running, `assignment{migration{id:"2"}}`},
 		{argonv1connect.MachineServiceMigrateMachineProcedure, succeeded, `assignment{migration{id:"3"} last_migration{id:"2"}}`},

@@ -94,7 +94,7 @@ func trackStart(st *catalog.State, t *argonv1.Task) {
 
 func trackStop(st *catalog.State, t *argonv1.Task) {
 	switch m := st.Machines.Get(t.GetSubjectId()); {
-	case m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED:
+	case record.Stopped(m):
 		end(t, succeeded, "stopped")
 	case record.ToRun(m):
 		end(t, canceled, "the machine was started again")
