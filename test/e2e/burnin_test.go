@@ -60,6 +60,10 @@ func TestBurnIn(t *testing.T) {
 			if said := c.ArgonFails(s, "cluster", "burn-in"); !strings.Contains(said, "--clean") {
 				t.Errorf("second burn-in: %s", said)
 			}
+			// A burn-in creates its share only if the kernel has an NFS client.
+			if !strings.Contains(c.Argon(s, "--project", "burn-in", "share", "ls"), "files") {
+				c.Argon(s, "--project", "burn-in", "share", "create", "files", "--size", "512MiB")
+			}
 			c.Argon(s, "cluster", "burn-in", "--clean")
 		}
 		if hasProject() {

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/query"
 )
 
@@ -64,8 +66,12 @@ func (b *burnIn) removeMachines(ctx context.Context) error {
 	})
 }
 
+// removeApps leaves the share's file server, which is listed as an app, to removeData.
 func (b *burnIn) removeApps(ctx context.Context) error {
-	list := client.All(ctx, b.api.Apps.ListApps, &argonv1.ListAppsRequest{}, (*argonv1.ListAppsResponse).GetApps)
+	apps := func(res *argonv1.ListAppsResponse) []*argonv1.AppView {
+		return slices.DeleteFunc(res.GetApps(), func(v *argonv1.AppView) bool { return record.IsShare(v.GetApp()) })
+	}
+	list := client.All(ctx, b.api.Apps.ListApps, &argonv1.ListAppsRequest{}, apps)
 	return removeEach(ctx, list, b.api.Apps.RemoveApp, func(v *argonv1.AppView) *argonv1.RemoveAppRequest {
 		return &argonv1.RemoveAppRequest{Name: v.GetApp().GetMeta().GetName(), Force: true, AcceptLoss: true}
 	})
