@@ -83,7 +83,7 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 	}
 	defer closeXen()
 	driver := qemu.New(qemu.Options{
-		Binary: qemuBinary, Runner: o.users.Runner(machines, machine.MachineOf), Dir: p.machine, Credential: o.users.Credential(),
+		Binary: qemuBinary, Runner: o.users.Runner(machines, machine.MachineOf), Dir: p.machine, Credential: o.users.Credential,
 		SpoolDir: p.spool(), TPM: []string{"/proc/self/exe", "tpm"}, NoOutbound: o.NoOutboundReason != "", Log: o.Log,
 	})
 	defer driver.Close()

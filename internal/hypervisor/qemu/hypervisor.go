@@ -36,10 +36,10 @@ type Options struct {
 	Runner proc.Runner
 	// Dir returns a guest's directory.
 	Dir func(guestID string) string
-	// Credential is the Unix user and group of the test guest that checks whether KVM works. It
+	// Credential returns the Unix user and group of the test guest that checks whether KVM works. It
 	// should match the credential of real guests. If nil, the test guest runs with the current
 	// process's credential.
-	Credential *syscall.Credential
+	Credential func() *syscall.Credential
 	// SpoolDir holds guest memory while it is being saved, in unlinked files as large as the
 	// guest's memory. It defaults to the system's temporary directory.
 	SpoolDir string
@@ -73,6 +73,14 @@ func New(o Options) *Hypervisor {
 func (h *Hypervisor) Close() {
 	h.cancel()
 	h.wg.Wait()
+}
+
+// probeUser returns the credential of a test guest, or nil for that of this process.
+func (h *Hypervisor) probeUser() *syscall.Credential {
+	if h.opts.Credential == nil {
+		return nil
+	}
+	return h.opts.Credential()
 }
 
 // spawn runs a goroutine that Close cancels and awaits.

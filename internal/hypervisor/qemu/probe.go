@@ -92,14 +92,14 @@ func (h *Hypervisor) tryKVM(ctx context.Context, path string) error {
 	}
 	_ = f.Close()
 	if host.Architecture() == record.ARM64 {
-		return bootARM(ctx, path, hypervisor.KVM, h.opts.Credential)
+		return bootARM(ctx, path, hypervisor.KVM, h.probeUser())
 	}
 	slowdown, err := h.checkKVMSpeed(ctx, path)
 	if err != nil {
 		return err
 	}
-	if kernel := hostKernel(h.opts.Credential != nil); kernel != "" {
-		if err := bootKernel(ctx, path, kernel, time.Duration(slowdown)*kernelProbeTimeout, h.opts.Credential); err != nil {
+	if kernel := hostKernel(h.probeUser() != nil); kernel != "" {
+		if err := bootKernel(ctx, path, kernel, time.Duration(slowdown)*kernelProbeTimeout, h.probeUser()); err != nil {
 			return fmt.Errorf("%s exists, but %w", kvmDevice, err)
 		}
 	}
@@ -116,13 +116,13 @@ var errNoProgress = errors.New("the test guest made no progress")
 func (h *Hypervisor) checkKVMSpeed(ctx context.Context, path string) (slowdown int, err error) {
 	for range 2 {
 		began := time.Now()
-		cpuTime, failure := bootSector(ctx, path, hypervisor.TCG, tcgProbeTimeout, h.opts.Credential)
+		cpuTime, failure := bootSector(ctx, path, hypervisor.TCG, tcgProbeTimeout, h.probeUser())
 		if failure != nil {
 			return 0, failure
 		}
 		slowdown = 1 + int(cpuTime/usualProbeCPUTime)
 		kvmTimeout := min(max(minKVMProbeTimeout, 2*time.Since(began)), time.Duration(slowdown)*maxKVMProbeTimeout)
-		switch _, err = bootSector(ctx, path, hypervisor.KVM, kvmTimeout, h.opts.Credential); {
+		switch _, err = bootSector(ctx, path, hypervisor.KVM, kvmTimeout, h.probeUser()); {
 		case err == nil:
 			return slowdown, nil
 		case errors.Is(err, errNoProgress):

@@ -34,7 +34,7 @@ const supportQueries = `{"execute": "qmp_capabilities"}
 func (h *Hypervisor) querySupport(ctx context.Context, path string, a hypervisor.Acceleration) (*argonv1.QemuSupport, error) {
 	ctx, cancel := context.WithTimeout(ctx, supportTimeout)
 	defer cancel()
-	cmd := probeCommand(ctx, h.opts.Credential, path,
+	cmd := probeCommand(ctx, h.probeUser(), path,
 		"-nodefaults", "-no-user-config", "-display", "none", "-machine", "none", "-accel", string(a), "-qmp", "stdio")
 	var log bytes.Buffer
 	cmd.Stdin, cmd.Stderr = strings.NewReader(supportQueries), &log

@@ -27,8 +27,9 @@ type Users struct {
 	enabled bool
 	// reason is a one-line explanation of why guests cannot run as separate Unix users.
 	reason string
-	// groups are the supplementary groups needed to use /dev/kvm.
-	groups []uint32
+	// kvmDevice is the path of the KVM device, whose group the users must join. The group is looked up for each
+	// process, because udev may create the device or set its owner after the daemon has started.
+	kvmDevice string
 }
 
 const (
@@ -58,11 +59,8 @@ func Find(unable error, runDir string, parents ...string) (Users, error) {
 	if dir := firstInaccessible(runDir); dir != "" {
 		return Users{reason: fmt.Sprintf("guests run as root: %s is not accessible to other users; choose another directory with --run-dir", dir)}, nil
 	}
-	return Users{enabled: true, groups: groupsOf(kvmDevice)}, nil
+	return Users{enabled: true, kvmDevice: "/dev/kvm"}, nil
 }
-
-// kvmDevice is the KVM device. The Unix users that guests run as must be in the group that owns it.
-const kvmDevice = "/dev/kvm"
 
 // firstInaccessible walks up from path and returns the first directory that other users cannot
 // traverse, or "" if there is none.
@@ -119,7 +117,7 @@ func (u Users) Credential() *syscall.Credential {
 		return nil
 	}
 	id := u.Of("probe")
-	return &syscall.Credential{Uid: id, Gid: id, Groups: u.groups}
+	return &syscall.Credential{Uid: id, Gid: id, Groups: groupsOf(u.kvmDevice)}
 }
 
 // chownDir gives the UID ownership of a guest's directory and of the regular files in it. It skips
@@ -158,7 +156,7 @@ type runner struct {
 
 // Start implements proc.Runner.
 func (r runner) Start(ctx context.Context, p proc.Process) (int, error) {
-	p.User, p.Groups = r.users.Of(r.machineOf(p.ID)), r.users.groups
+	p.User, p.Groups = r.users.Of(r.machineOf(p.ID)), groupsOf(r.users.kvmDevice)
 	if err := r.users.chownDir(p.Dir, p.User); err != nil {
 		return 0, err
 	}

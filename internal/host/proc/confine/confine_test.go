@@ -1,6 +1,8 @@
 package confine
 
 import (
+	"cmp"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -78,5 +80,20 @@ func TestChownDir(t *testing.T) {
 		if got := st.Sys().(*syscall.Stat_t).Uid; got != want {
 			t.Errorf("%s belongs to %d, want %d", path, got, want)
 		}
+	}
+}
+
+func TestLateKVMDevice(t *testing.T) {
+	u := Users{enabled: true, kvmDevice: filepath.Join(t.TempDir(), "kvm")}
+	if got := u.Credential().Groups; len(got) > 0 {
+		t.Errorf("got the groups %v without a device", got)
+	}
+	group := cmp.Or(os.Getgid(), 108)
+	err := errors.Join(os.WriteFile(u.kvmDevice, nil, 0), os.Chmod(u.kvmDevice, 0o660), os.Chown(u.kvmDevice, -1, group))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := u.Credential().Groups; len(got) != 1 || got[0] != uint32(group) {
+		t.Errorf("got the groups %v, want %d", got, group)
 	}
 }
