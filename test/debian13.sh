@@ -45,6 +45,7 @@ exec unshare --mount --propagation private bash -euc '
 	shift 2
 	mount --bind "$root" "$root"
 	for dir in /dev /proc /sys; do mount --rbind $dir "$root$dir"; done
+	mount -o remount,bind,ro "$root/dev" # Packages would give /dev/kvm to a group that the host does not have.
 	mount -t tmpfs -o mode=755 tmpfs "$root/run"
 	while read -r dir; do
 		mkdir -p "$dir" "$root$dir"
