@@ -102,6 +102,7 @@ func TestKVMRestarts(t *testing.T) {
 		h.Type("reboot")
 		k.Eventually(h.Name+" has shut down", h.Down)
 		h.PowerOn()
+		h.Run("true") // This awaits the boot. The old lease makes the server look alive meanwhile.
 	}
 	for _, step := range []func(*harness.EmulatedHost){restart, reboot, reboot} {
 		home, _ := k.home()
