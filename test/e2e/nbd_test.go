@@ -50,7 +50,7 @@ func fio(t *testing.T, uri string) {
 	for _, args := range [][]string{
 		{"--rw=randwrite", "--bsrange=512-128k", "--blockalign=512", "--iodepth=16", "--size=32M", "--verify_async=2", "--serialize_overlap=1"},
 		{"--rw=randrw", "--bs=4k", "--iodepth=8", "--size=8M", "--offset_increment=8M", "--numjobs=4", "--fsync=16"},
-		{"--rw=randtrimwrite", "--bs=4k", "--iodepth=1", "--size=4M", "--offset_increment=8M", "--numjobs=2", "--fdatasync=32"},
+		{"--rw=randtrimwrite", "--bs=4k", "--iodepth=1", "--size=4M", "--offset_increment=8M", "--numjobs=2", "--fsync=32"},
 	} {
 		run(t, "fio", append([]string{
 			"--name=e2e", "--ioengine=nbd", "--uri=" + uri, "--thread=1", "--aux-path=" + t.TempDir(),

@@ -231,11 +231,12 @@ func TestFio(t *testing.T) {
 	own := []string{fmt.Sprint("--size=", testSize/jobs), fmt.Sprint("--offset_increment=", testSize/jobs), fmt.Sprint("--numjobs=", jobs)}
 	all := []string{fmt.Sprint("--size=", testSize)}
 	for name, args := range map[string][]string{
-		"writes":       append(all, "--rw=randwrite", "--bs=4k", "--iodepth=32"),
-		"sectors":      append(all, "--rw=randwrite", "--bs=512", "--iodepth=64"),
-		"any size":     append(all, "--rw=randwrite", "--bsrange=512-256k", "--blockalign=512", "--iodepth=16", "--verify_async=2", "--serialize_overlap=1"),
-		"mix, 4 jobs":  append(own, "--rw=randrw", "--bs=4k", "--iodepth=16", "--fsync=16", "--verify_async=2"),
-		"trim, 4 jobs": append(own, "--rw=randtrimwrite", "--bs=4k", "--iodepth=1", "--fdatasync=32"),
+		"writes":      append(all, "--rw=randwrite", "--bs=4k", "--iodepth=32"),
+		"sectors":     append(all, "--rw=randwrite", "--bs=512", "--iodepth=64"),
+		"any size":    append(all, "--rw=randwrite", "--bsrange=512-256k", "--blockalign=512", "--iodepth=16", "--verify_async=2", "--serialize_overlap=1"),
+		"mix, 4 jobs": append(own, "--rw=randrw", "--bs=4k", "--iodepth=16", "--fsync=16", "--verify_async=2"),
+		// fio's NBD engine does not implement --fdatasync.
+		"trim, 4 jobs": append(own, "--rw=randtrimwrite", "--bs=4k", "--iodepth=1", "--fsync=32"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			path, _ := serve(t, memDevice(t))
