@@ -87,6 +87,12 @@ func (k *Console) Expect(s string) {
 func (k *Console) Find(pattern string) (found []string) {
 	k.c.T.Helper()
 	re := regexp.MustCompile(pattern)
+	defer func() {
+		if found == nil {
+			output := k.Output()
+			k.c.T.Logf("console tail:\n%s", output[max(0, len(output)-2000):])
+		}
+	}()
 	k.c.Eventually("the console shows "+pattern, func() bool {
 		found = re.FindStringSubmatch(string(k.out.Bytes()))
 		return found != nil
