@@ -151,8 +151,11 @@ test("change machines and servers", async ({ page }) => {
   await perform(page, "Add disk", { Name: "uploads", Size: "64MiB" });
   await page.goto("/machines/default/web");
   await button(page, "More actions").click();
-  await perform(page, "Change hardware", { "Machine version": "7.1" });
-  await expect(fact(page, "Machine version")).toHaveText("7.1");
+  await perform(page, "Change hardware", { "Machine version": "newest" });
+  await expect(fact(page, "Machine version")).toHaveCount(0);
+  await button(page, "More actions").click();
+  await perform(page, "Change hardware", { "Machine version": "7.2" });
+  await expect(fact(page, "Machine version")).toHaveText("7.2");
   await page.goto("/servers/all/s2");
   await perform(page, "Edit labels", { Labels: "rack=b" });
   await expect(fact(page, "Labels")).toHaveText("rack=b");
