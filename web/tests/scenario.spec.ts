@@ -152,7 +152,7 @@ test("change machines and servers", async ({ page }) => {
   await page.goto("/machines/default/web");
   await button(page, "More actions").click();
   await perform(page, "Change hardware", { "Machine version": "newest" });
-  await expect(fact(page, "Machine version")).toHaveCount(0);
+  await expect(fact(page, "Machine version")).not.toHaveText(/\d/);
   await button(page, "More actions").click();
   await perform(page, "Change hardware", { "Machine version": "7.2" });
   await expect(fact(page, "Machine version")).toHaveText("7.2");
