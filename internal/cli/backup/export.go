@@ -96,7 +96,7 @@ func (r *repository) export(ctx context.Context, to *os.File, i item, o export.O
 	case errors.Is(err, syscall.ENOSPC):
 		return fmt.Errorf("not enough free space in %s: the image needs up to %s", filepath.Dir(to.Name()), output.Bytes(size))
 	case errors.Is(err, repo.ErrDamaged):
-		return fmt.Errorf("export %s: %w; --allow-damage exports the intact data", i.GetName(), err)
+		return command.WithAdvice(fmt.Errorf("export %s: %w", i.GetName(), err), "--allow-damage exports the intact data")
 	case err != nil:
 		return fmt.Errorf("export %s: %w", i.GetName(), err)
 	case len(damaged) > 0:

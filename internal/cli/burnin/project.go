@@ -12,6 +12,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/query"
 )
 
@@ -50,7 +51,7 @@ func (b *burnIn) removeProject(ctx context.Context) error {
 	}
 	for _, remove := range []func(context.Context) error{b.removeMachines, b.removeApps, b.removeData} {
 		if err := remove(ctx); err != nil {
-			return fmt.Errorf("%w; retry with `argon cluster burn-in --clean`", err)
+			return command.WithAdvice(err, "retry with `argon cluster burn-in --clean`")
 		}
 	}
 	_, err = b.api.Access.RemoveProject(ctx, &argonv1.RemoveProjectRequest{Name: project})

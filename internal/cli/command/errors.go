@@ -27,6 +27,20 @@ type ExitError struct{ Code int }
 
 func (e *ExitError) Error() string { return fmt.Sprintf("exit status %d", e.Code) }
 
+// advisedError is an error with a command's advice on what to do next.
+type advisedError struct {
+	cause  error
+	advice string
+}
+
+func (e *advisedError) Error() string { return e.cause.Error() + "; " + e.advice }
+func (e *advisedError) Unwrap() error { return e.cause }
+
+// WithAdvice adds advice to err. DescribeError prints the advice even where it replaces the text of err.
+func WithAdvice(err error, format string, args ...any) error {
+	return &advisedError{cause: err, advice: fmt.Sprintf(format, args...)}
+}
+
 // Usagef returns a UsageError that ends with a pointer to the command's help.
 func Usagef(cmd *cobra.Command, format string, args ...any) error {
 	return &UsageError{fmt.Sprintf(format, args...) + ": see `" + cmd.CommandPath() + " --help`"}
@@ -62,18 +76,17 @@ func FlagError(cmd *cobra.Command, err error) error {
 func DescribeError(err error) string {
 	var unreachable *client.UnreachableError
 	var api *connect.Error
+	var advised *advisedError
 	text := err.Error()
 	switch {
+	case errors.As(err, &advised):
+		text = DescribeError(advised.cause) + "; " + advised.advice
 	case errors.As(err, &unreachable):
 		text = cmp.Or(CertificateError(err), unreachable.Error())
 	case errors.Is(err, context.Canceled):
 		text = "interrupted"
 	case errors.As(err, &api):
-		// The server's message replaces the context that callers have added, but not their advice after a semicolon.
-		_, advice, advised := strings.Cut(text, api.Error()+"; ")
-		if text = describeAPI(api); advised {
-			text += "; " + advice
-		}
+		text = describeAPI(api)
 	}
 	return strings.Join(strings.Fields(text), " ")
 }

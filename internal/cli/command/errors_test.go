@@ -31,7 +31,7 @@ func TestCertificateErrors(t *testing.T) {
 
 func TestAdviceFollowsServerError(t *testing.T) {
 	refused := connect.NewWireError(connect.CodeFailedPrecondition, errors.New("it is in use"))
-	got := DescribeError(fmt.Errorf("remove share: %w; retry with --force", refused))
+	got := DescribeError(WithAdvice(fmt.Errorf("remove share: %w", refused), "retry with --force"))
 	if want := "it is in use; retry with --force"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -68,7 +68,7 @@ func (a *accessChange) command(sess *session.Session, cmd *cobra.Command) *cobra
 func (a *accessChange) applyToCIDR(ctx context.Context, c *client.Client, name, cidr string) error {
 	prefix, err := shares.ParseCIDR(cidr)
 	if err != nil {
-		return fmt.Errorf("%w; for a machine, use machine/NAME", err)
+		return command.WithAdvice(err, "for a machine, use machine/NAME")
 	}
 	return update(ctx, c, &argonv1.SetShareRequest{Name: name, Spec: &argonv1.ShareSpec{}}, func(e *argonv1.ShareExport) error {
 		i := slices.IndexFunc(e.GetAllow(), func(g *argonv1.ShareGrant) bool {

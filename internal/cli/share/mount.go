@@ -52,7 +52,8 @@ server is drained. The server's workloads do not gain access.`,
 			return err
 		}
 		if _, err := app.Follow(ctx, sess, c, res.GetApp(), 0, wait); err != nil {
-			return fmt.Errorf("%w; the server keeps trying until `argon share unmount %s %s --on %s`", err, req.GetName(), req.GetPath(), req.GetServer())
+			return command.WithAdvice(err, "the server keeps trying until `argon share unmount %s %s --on %s`",
+				req.GetName(), req.GetPath(), req.GetServer())
 		}
 		if fstab {
 			if err := hostmount.AddToFstab(req.GetName(), req.GetPath()); err != nil {

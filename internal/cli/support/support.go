@@ -111,7 +111,7 @@ func writeOffline(ctx context.Context, sess *session.Session, cause error, dir s
 		err = errors.New("no log found in " + daemon.LogDir(sess.Dir))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w; read local log: %w", cause, err)
+		return nil, command.WithAdvice(cause, "read local log: %v", err)
 	}
 	b := supportops.NewBundle(w, dir, sess.Now())
 	missing = []string{b.AddMissing("the cluster's state", command.DescribeError(cause))}
