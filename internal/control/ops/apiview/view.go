@@ -64,6 +64,11 @@ func Machine(st *catalog.State, m *argonv1.Machine) *argonv1.MachineView {
 		m = proto.CloneOf(m)
 		proto.Merge(m, &argonv1.Machine{Status: &argonv1.MachineStatus{Reason: reason}})
 	}
+	if m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED && !record.ToRun(m) && !record.Stopped(m) {
+		// A client that waits for "stopped" must not go on before the machine has released its server.
+		m = proto.CloneOf(m)
+		m.Status.State = argonv1.MachineState_MACHINE_STATE_STOPPING
+	}
 	v := &argonv1.MachineView{Machine: WithoutSecrets(m), Hints: ops.Actionable(statusReason(st, m))}
 	if m.GetAssignment().GetServerId() != "" {
 		v.ServerName = ops.ServerName(st, m.GetAssignment().GetServerId())

@@ -19,6 +19,21 @@ const (
 	beingRemoved = argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING
 )
 
+func TestMachineIsStoppingUntilUnassigned(t *testing.T) {
+	for server, want := range map[string]argonv1.MachineState{
+		"a": argonv1.MachineState_MACHINE_STATE_STOPPING,
+		"":  argonv1.MachineState_MACHINE_STATE_STOPPED,
+	} {
+		m := &argonv1.Machine{
+			Assignment: &argonv1.Assignment{ServerId: server},
+			Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED},
+		}
+		if got := Machine(opstest.NewState("a"), m).GetMachine().GetStatus().GetState(); got != want {
+			t.Errorf("assigned to %q: got %v, want %v", server, got, want)
+		}
+	}
+}
+
 func TestVolumeHealth(t *testing.T) {
 	replica := func(server string, state argonv1.ReplicaState) *argonv1.Replica {
 		return &argonv1.Replica{ServerId: server, State: state}
