@@ -91,15 +91,16 @@ func (h *Hypervisor) tryKVM(ctx context.Context, path string) error {
 		return fmt.Errorf("cannot use %s: %w", kvmDevice, errors.Unwrap(err))
 	}
 	_ = f.Close()
+	user := h.probeUser()
 	if host.Architecture() == record.ARM64 {
-		return bootARM(ctx, path, hypervisor.KVM, h.probeUser())
+		return bootARM(ctx, path, hypervisor.KVM, user)
 	}
-	slowdown, err := h.checkKVMSpeed(ctx, path)
+	slowdown, err := checkKVMSpeed(ctx, path, user)
 	if err != nil {
 		return err
 	}
-	if kernel := hostKernel(h.probeUser() != nil); kernel != "" {
-		if err := bootKernel(ctx, path, kernel, time.Duration(slowdown)*kernelProbeTimeout, h.probeUser()); err != nil {
+	if kernel := hostKernel(user != nil); kernel != "" {
+		if err := bootKernel(ctx, path, kernel, time.Duration(slowdown)*kernelProbeTimeout, user); err != nil {
 			return fmt.Errorf("%s exists, but %w", kvmDevice, err)
 		}
 	}
@@ -113,16 +114,16 @@ var errNoProgress = errors.New("the test guest made no progress")
 // is retried because other processes that compete for the CPUs can distort the timing.
 //
 // The result slowdown is how many times slower the host is than current hardware, and is at least 1.
-func (h *Hypervisor) checkKVMSpeed(ctx context.Context, path string) (slowdown int, err error) {
+func checkKVMSpeed(ctx context.Context, path string, user *syscall.Credential) (slowdown int, err error) {
 	for range 2 {
 		began := time.Now()
-		cpuTime, failure := bootSector(ctx, path, hypervisor.TCG, tcgProbeTimeout, h.probeUser())
+		cpuTime, failure := bootSector(ctx, path, hypervisor.TCG, tcgProbeTimeout, user)
 		if failure != nil {
 			return 0, failure
 		}
 		slowdown = 1 + int(cpuTime/usualProbeCPUTime)
 		kvmTimeout := min(max(minKVMProbeTimeout, 2*time.Since(began)), time.Duration(slowdown)*maxKVMProbeTimeout)
-		switch _, err = bootSector(ctx, path, hypervisor.KVM, kvmTimeout, h.probeUser()); {
+		switch _, err = bootSector(ctx, path, hypervisor.KVM, kvmTimeout, user); {
 		case err == nil:
 			return slowdown, nil
 		case errors.Is(err, errNoProgress):
