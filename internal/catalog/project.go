@@ -1,9 +1,9 @@
 package catalog
 
 import (
-	"fmt"
 	"iter"
 	"slices"
+	"strconv"
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -70,10 +70,9 @@ func NamedIn[T any](r *Records[T], project, name string) T {
 
 // FreeName returns the wanted name, with a numeric suffix if a record in the project already has that name.
 func FreeName[T any](r *Records[*T], project, wanted string) string {
-	const maxStem = 56 // This leaves space for the suffix.
 	name := wanted
 	for n := 2; NamedIn(r, project, name) != nil; n++ {
-		name = fmt.Sprintf("%.*s-%d", maxStem, wanted, n)
+		name = record.WithSuffix(wanted, strconv.Itoa(n))
 	}
 	return name
 }

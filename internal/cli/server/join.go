@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -72,15 +74,6 @@ func hostName() string {
 	if err != nil {
 		return "s1"
 	}
-	host, _, _ = strings.Cut(strings.ToLower(host), ".")
-	host = strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '-' {
-			return r
-		}
-		return '-'
-	}, host)
-	if host = strings.Trim(host[:min(len(host), 63)], "-"); host == "" {
-		return "s1"
-	}
-	return host
+	host, _, _ = strings.Cut(host, ".")
+	return cmp.Or(record.NameFrom(host), "s1")
 }

@@ -95,7 +95,7 @@ func (j *job) addSecretsOf(ctx context.Context, st *catalog.State, d *argonv1.Ba
 		for _, use := range spec.GetContainer().GetSecrets() {
 			s, name := catalog.Named(&st.Secrets, use.GetName()), use.GetName()
 			if version, ok := added[name]; ok && version != use.GetVersion() {
-				use.Name = withSuffix(name, shortHash(s.GetMeta().GetId(), fmt.Sprint(use.GetVersion())))
+				use.Name = record.WithSuffix(name, shortHash(s.GetMeta().GetId(), fmt.Sprint(use.GetVersion())))
 			}
 			if _, ok := added[use.GetName()]; ok || s == nil {
 				continue

@@ -33,8 +33,6 @@ const (
 	parallelRestores = 8
 	// stallLimit is how long a staged volume may make no progress before its restore fails.
 	stallLimit = 10 * time.Minute
-	// maxNameLength is the limit of ops.CheckName.
-	maxNameLength = 63
 )
 
 // errSkipped ends an entry without failing its recovery, so that a recovery can be run again.
@@ -163,11 +161,6 @@ func summarize(j *argonv1.BackupJob, now time.Time) (string, error) {
 func shortHash(parts ...string) string {
 	sum := sha256.Sum256([]byte(strings.Join(parts, "\x00")))
 	return hex.EncodeToString(sum[:4])
-}
-
-// withSuffix appends a suffix to a name, which it shortens if necessary.
-func withSuffix(name, suffix string) string {
-	return fmt.Sprintf("%.*s-%s", maxNameLength-1-len(suffix), name, suffix)
 }
 
 func (r *restorer) entry() *argonv1.BackupJobEntry {

@@ -134,7 +134,7 @@ func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *ar
 	}
 	id, name := catalog.NewID(), saved.GetMeta().GetName()
 	if catalog.Named(&st.Images, name) != nil {
-		name = withSuffix(name, shortHash(id))
+		name = record.WithSuffix(name, shortHash(id))
 	}
 	use(id, name)
 	blob, err := r.repo.OpenBlob(ctx, r.blob(saved.GetMeta().GetName(), record.ItemImage))
@@ -155,7 +155,7 @@ func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *ar
 // another name, because the restored data may depend on it, and other apps on the current one.
 func (r *restorer) createSecret(ctx context.Context, st *catalog.State, saved *argonv1.BackupSecret) error {
 	original := saved.GetMeta().GetName()
-	for _, name := range []string{original, withSuffix(original, shortHash(r.backup.GetId()))} {
+	for _, name := range []string{original, record.WithSuffix(original, shortHash(r.backup.GetId()))} {
 		if r.names[ops.Resource{Kind: catalog.KindSecret, Name: original}] = name; name != original {
 			r.notef("secret %s has changed since the backup, so the workload gets the saved value from secret %s", original, name)
 		}

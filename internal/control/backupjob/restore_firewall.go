@@ -59,7 +59,7 @@ func (r *restorer) restoreRule(ctx context.Context, _ *catalog.State, saved *arg
 		if n == nil || saved.GetSpec() == nil {
 			return ops.NotFound(catalog.KindNetwork, from.GetMeta().GetName())
 		}
-		for _, name := range []string{name, withSuffix(name, shortHash(n.GetMeta().GetId()))} {
+		for _, name := range []string{name, record.WithSuffix(name, shortHash(n.GetMeta().GetId()))} {
 			switch existing := catalog.Named(&st.Firewall, name); {
 			case existing == nil:
 				return networkops.PlanRestoredRule(st, txn, name, r.translateRule(st, saved, n))
@@ -264,7 +264,7 @@ func (p *plan) denyAsPeers(
 // isVersionOf reports whether a rule is the saved rule, or has a name that restoreRule gives to that rule.
 func isVersionOf(rule, saved *argonv1.FirewallRule) bool {
 	name := saved.GetMeta().GetName()
-	names := []string{name, withSuffix(name, shortHash(rule.GetSpec().GetNetworkId()))}
+	names := []string{name, record.WithSuffix(name, shortHash(rule.GetSpec().GetNetworkId()))}
 	return rule.GetMeta().GetId() == saved.GetMeta().GetId() || slices.Contains(names, rule.GetMeta().GetName())
 }
 
@@ -300,7 +300,7 @@ func (p *plan) recreateRule(st *catalog.State, name string, spec *argonv1.Firewa
 			n.GetMeta().GetName(), limit)
 	}
 	if catalog.Named(&st.Firewall, name) != nil {
-		name = withSuffix(name, shortHash(p.id, p.workloadID, fmt.Sprint(spec.GetPriority())))
+		name = record.WithSuffix(name, shortHash(p.id, p.workloadID, fmt.Sprint(spec.GetPriority())))
 	}
 	p.notef("firewall rule %s is recreated for this workload only, without the allow rules that preceded it", name)
 	return networkops.PlanRestoredRule(st, p.txn, name, spec)

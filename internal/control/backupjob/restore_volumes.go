@@ -42,8 +42,8 @@ func (r *restorer) volumeName(name string) string {
 	if name == from || strings.HasPrefix(name, from+"-") && !ambiguous {
 		renamed = to + strings.TrimPrefix(name, from)
 	}
-	if len(renamed) > maxNameLength && r.to.GetKind() == catalog.KindMachine {
-		return withSuffix(renamed, shortHash(renamed))
+	if len(renamed) > record.MaxNameLength && r.to.GetKind() == catalog.KindMachine {
+		return record.WithSuffix(renamed, shortHash(renamed))
 	}
 	return renamed
 }
@@ -51,7 +51,7 @@ func (r *restorer) volumeName(name string) string {
 // stagedName returns the name that a volume has until the restore is committed. A replaced volume gets
 // this name in exchange.
 func (r *restorer) stagedName(saved *argonv1.Volume) string {
-	return withSuffix(r.volumeName(saved.GetMeta().GetName()), shortHash(r.id, r.backup.GetId(), saved.GetMeta().GetId()))
+	return record.WithSuffix(r.volumeName(saved.GetMeta().GetName()), shortHash(r.id, r.backup.GetId(), saved.GetMeta().GetId()))
 }
 
 // staged returns the volume that is being filled for a volume in the definition.

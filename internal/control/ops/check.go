@@ -1,7 +1,6 @@
 package ops
 
 import (
-	"regexp"
 	"strings"
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -21,14 +20,13 @@ const (
 	maxZoneLength = 63
 )
 
-var validNamePattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
-
 // CheckName returns an error unless name is safe to use in host names and paths.
 func CheckName(kind, name string) error {
-	if validNamePattern.MatchString(name) {
+	if name != "" && record.NameFrom(name) == name {
 		return nil
 	}
-	return Invalidf("invalid %s name %q: use 1 to 63 of a-z, 0-9 and '-', with no '-' at either end", kind, name)
+	return Invalidf("invalid %s name %q: use 1 to %d of a-z, 0-9 and '-', with no '-' at either end",
+		kind, name, record.MaxNameLength)
 }
 
 func CheckZone(zone string) error {

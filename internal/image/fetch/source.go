@@ -6,6 +6,8 @@ import (
 	"net/url"
 	"path"
 	"strings"
+
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // imageSuffixes lists the extensions of image files, outermost first.
@@ -18,14 +20,7 @@ func ImageName(source string) string {
 	for _, suffix := range imageSuffixes {
 		name = strings.TrimSuffix(name, suffix)
 	}
-	name = strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
-			return r
-		}
-		return '-'
-	}, name)
-	name = strings.Trim(name[:min(len(name), 63)], "-")
-	return cmp.Or(name, "image")
+	return cmp.Or(record.NameFrom(name), "image")
 }
 
 // CheckURL returns an error unless address is an https URL, or an http URL with a checksum.

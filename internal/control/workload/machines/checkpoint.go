@@ -112,8 +112,7 @@ func NewCheckpoint(st *catalog.State, m *argonv1.Machine, name string, purpose a
 
 // defaultCheckpointName returns an unused name that consists of the machine's name and the time.
 func defaultCheckpointName(st *catalog.State, m *argonv1.Machine, now time.Time) string {
-	suffix := now.UTC().Format("-20060102-150405")
-	name := fmt.Sprintf("%.*s%s", 63-len(suffix), m.GetMeta().GetName(), suffix)
+	name := record.WithSuffix(m.GetMeta().GetName(), now.UTC().Format("20060102-150405"))
 	return catalog.FreeName(&st.Checkpoints, m.GetMeta().GetProject(), name)
 }
 
