@@ -25,6 +25,9 @@ var ErrNoKernel = errors.New("no guest kernel on this server: install one (Debia
 func FindKernel(roots ...string) (Kernel, error) {
 	for _, root := range roots {
 		drivers, err := filepath.Glob(filepath.Join(root, "lib/modules/*"))
+		if len(drivers) == 0 { // An unpacked package of a current distribution lacks the link from lib to usr/lib.
+			drivers, err = filepath.Glob(filepath.Join(root, "usr/lib/modules/*"))
+		}
 		if err != nil {
 			return Kernel{}, err
 		}

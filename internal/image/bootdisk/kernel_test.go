@@ -127,3 +127,13 @@ func write(t *testing.T, path string, data []byte) {
 		t.Fatal(err)
 	}
 }
+
+func TestFindKernelInUnpackedDebian13Package(t *testing.T) {
+	root := t.TempDir()
+	want := Kernel{filepath.Join(root, "boot/vmlinuz-6.12"), filepath.Join(root, "usr/lib/modules/6.12")}
+	write(t, want.File, nil)
+	write(t, filepath.Join(want.Modules, "modules.builtin"), nil)
+	if got, err := FindKernel(root); got != want {
+		t.Errorf("got %v, %v, want %v", got, err, want)
+	}
+}
