@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
-	"github.com/argon-cluster/argon/internal/control/whatif"
+	"github.com/argon-cluster/argon/internal/controller/whatif"
 	"github.com/argon-cluster/argon/test/harness"
 	"github.com/argon-cluster/argon/test/sim"
 )
@@ -142,10 +142,10 @@ func BenchmarkAppScale(b *testing.B) {
 			st.Leases.Put(sim.ID("s", i), &argonv1.Lease{ServerId: sim.ID("s", i)})
 		}
 		st.Images.Put("i", &argonv1.Image{Meta: &argonv1.Meta{Id: "i", Name: "i"}, SizeBytes: 1 << 20, Copies: []*argonv1.ImageCopy{{ServerId: sim.ID("s", 0), Ready: true}}})
-		g := &argonv1.App{Meta: &argonv1.Meta{Id: "g", Name: "g"}, Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1, Spec: &argonv1.AppSpec{
+		app := &argonv1.App{Meta: &argonv1.Meta{Id: "g", Name: "g"}, Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1, Spec: &argonv1.AppSpec{
 			Everywhere: true, Template: &argonv1.MachineSpec{MemoryBytes: 64 << 20, Container: &argonv1.Container{ImageId: "i"}},
 		}}
-		st.Apps.Put("g", g)
+		st.Apps.Put("g", app)
 		p := whatif.NewSimulation(st, now)
 		settle := func(what string) {
 			took, writes := p.Planning, p.Writes
@@ -153,10 +153,10 @@ func BenchmarkAppScale(b *testing.B) {
 			b.Logf("| %d servers: %s | %.2f s | %d writes |", n, what, (p.Planning - took).Seconds(), p.Writes-writes)
 		}
 		settle("one instance per server")
-		g = proto.CloneOf(p.State.Apps.Get("g"))
-		g.Revision, g.Updating = 2, true
-		g.Spec.Template.Container.Arguments = []string{"other"}
-		p.Put(g)
+		app = proto.CloneOf(p.State.Apps.Get("g"))
+		app.Revision, app.Updating = 2, true
+		app.Spec.Template.Container.Arguments = []string{"other"}
+		p.Put(app)
 		settle("rolling update")
 		var lost []string
 		for i := range min(200, n/5) {

@@ -13,9 +13,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/controller"
-	"github.com/argon-cluster/argon/internal/control/placement"
-	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/controller"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/test/sim"
 )
@@ -81,11 +81,11 @@ func BenchmarkScale(b *testing.B) {
 		b.Run(fmt.Sprintf("servers=%d/place", n), func(b *testing.B) {
 			m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new", Name: "new"}, Spec: &argonv1.MachineSpec{MemoryBytes: 1 << 30, Cpus: 1}}
 			l := placement.NewLedger(st.Clone()) // the API's and the leader's ledgers are kept up to date incrementally
-			if _, err := machines.Place(l, m); err != nil {
+			if _, err := workload.Place(l, m); err != nil {
 				b.Fatal(err)
 			}
 			for b.Loop() {
-				if _, err := machines.Place(l.ForkTo(st), m); err != nil {
+				if _, err := workload.Place(l.ForkTo(st), m); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -13,7 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 	device "github.com/argon-cluster/argon/internal/volume"
@@ -43,8 +43,8 @@ func (w *testCluster) checkpoint(purpose argonv1.CheckpointPurpose) string {
 }
 
 func (w *testCluster) tryCheckpoint(st *catalog.State, purpose argonv1.CheckpointPurpose) (string, error) {
-	ids := machines.CheckpointIDs{Checkpoint: catalog.NewID(), Memory: catalog.NewID()}
-	c, memory, err := machines.NewCheckpoint(st, st.Machines.Get("m"), "then", purpose, ids, time.Now())
+	ids := workload.CheckpointIDs{Checkpoint: catalog.NewID(), Memory: catalog.NewID()}
+	c, memory, err := workload.NewCheckpoint(st, st.Machines.Get("m"), "then", purpose, ids, time.Now())
 	if err != nil {
 		return "", err
 	}
@@ -143,7 +143,7 @@ func TestCheckpointOfSeveralDisks(t *testing.T) {
 			t.Errorf("disk %s: %v", disk, s)
 		}
 	}
-	if why := machines.Unusable(st, c); why != "" {
+	if why := workload.Unusable(st, c); why != "" {
 		t.Error(why)
 	}
 	w.setDesired(wantStopped)

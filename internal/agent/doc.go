@@ -1,6 +1,6 @@
 // Package agent runs the loop that reconciles this server with the catalog. The decisions and the state are
 // in one subpackage per kind: machine, volume, replica and image. Package reconcile runs their jobs. Deciding
-// where a workload or replica is placed belongs to internal/control.
+// where a workload or replica is placed belongs to internal/schedule.
 //
 // The loop is level-triggered. After a relevant catalog change, a finished job or a tick, it runs a pass, in
 // which each reconciler compares the records with local state and plans at most one job per key. Each job

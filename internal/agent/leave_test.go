@@ -9,7 +9,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
 
 // Server shutdown stops guests without changing their desired state, so the next daemon starts them

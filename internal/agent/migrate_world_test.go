@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 

@@ -24,7 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/controller"
+	"github.com/argon-cluster/argon/internal/controller"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 	device "github.com/argon-cluster/argon/internal/volume"

@@ -48,7 +48,7 @@ func (st *State) AppsFailedOn(serverID string) iter.Seq[*argonv1.App] {
 
 func toDependency(project, app string) string { return "dependency/" + project + "/" + app }
 
-// Dependents yields the apps that list g as a dependency.
-func (st *State) Dependents(g *argonv1.App) iter.Seq[*argonv1.App] {
-	return st.Apps.Linked(toDependency(g.GetMeta().GetProject(), g.GetMeta().GetName()))
+// Dependents yields the apps that list app as a dependency.
+func (st *State) Dependents(app *argonv1.App) iter.Seq[*argonv1.App] {
+	return st.Apps.Linked(toDependency(app.GetMeta().GetProject(), app.GetMeta().GetName()))
 }

@@ -96,7 +96,7 @@ func machineClaims() claims[*argonv1.Machine] {
 // appClaims keeps an app from taking a machine's name, since both share one namespace in networks.
 func appClaims() claims[*argonv1.App] {
 	return claims[*argonv1.App]{
-		excludes: func(g *argonv1.App) []string { return []string{nameKey(KindMachine, record.QualifiedName(g))} },
+		excludes: func(app *argonv1.App) []string { return []string{nameKey(KindMachine, record.QualifiedName(app))} },
 	}
 }
 

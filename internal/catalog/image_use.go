@@ -9,9 +9,9 @@ import (
 func toRevisionImage(id string) string { return "revision-image/" + id }
 
 // RevisionImages returns the IDs of the images in an app's current and earlier revisions.
-func RevisionImages(g *argonv1.App) []string {
-	ids := []string{g.GetSpec().GetTemplate().GetContainer().GetImageId()}
-	for _, r := range g.GetHistory() {
+func RevisionImages(app *argonv1.App) []string {
+	ids := []string{app.GetSpec().GetTemplate().GetContainer().GetImageId()}
+	for _, r := range app.GetHistory() {
 		ids = append(ids, r.GetSpec().GetTemplate().GetContainer().GetImageId())
 	}
 	slices.Sort(ids)

@@ -201,25 +201,25 @@ func floatingIPLinks(a *argonv1.FloatingIP) []string {
 	return links
 }
 
-func appLinks(g *argonv1.App) []string {
-	links := []string{anyApp, nameLink(g.GetMeta()), toImage(g.GetSpec().GetTemplate().GetContainer().GetImageId())}
-	for _, id := range RevisionImages(g) {
+func appLinks(app *argonv1.App) []string {
+	links := []string{anyApp, nameLink(app.GetMeta()), toImage(app.GetSpec().GetTemplate().GetContainer().GetImageId())}
+	for _, id := range RevisionImages(app) {
 		links = append(links, toRevisionImage(id))
 	}
-	if v := g.GetSubvolume(); v != nil {
+	if v := app.GetSubvolume(); v != nil {
 		links = append(links, toStore(v.GetStore()))
 	}
-	if id := g.GetFailedUpdate().GetServerId(); id != "" {
+	if id := app.GetFailedUpdate().GetServerId(); id != "" {
 		links = append(links, toServer(id))
 	}
-	for _, d := range g.GetSpec().GetDependsOn() {
-		links = append(links, toDependency(g.GetMeta().GetProject(), d.GetApp()))
+	for _, d := range app.GetSpec().GetDependsOn() {
+		links = append(links, toDependency(app.GetMeta().GetProject(), d.GetApp()))
 	}
-	links = append(links, templateLinks(g.GetSpec().GetTemplate())...)
-	if g.GetSpec().GetEverywhere() {
+	links = append(links, templateLinks(app.GetSpec().GetTemplate())...)
+	if app.GetSpec().GetEverywhere() {
 		links = append(links, everywhere)
 	}
-	return slices.Concat(links, usedLinks(g.GetMeta().GetProject(), g.GetSpec().GetTemplate()))
+	return slices.Concat(links, usedLinks(app.GetMeta().GetProject(), app.GetSpec().GetTemplate()))
 }
 
 func nameLink(meta *argonv1.Meta) string { return toName(meta.GetProject(), meta.GetName()) }

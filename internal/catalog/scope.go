@@ -66,8 +66,8 @@ func computeScope(st *State, serverID string, volumeIDs []string) serverScope {
 	for cp := range st.CheckpointsOn(serverID) {
 		c.checkpoint(cp)
 	}
-	for g := range st.AppsFailedOn(serverID) {
-		c.add(KindApp, g.GetMeta().GetId())
+	for app := range st.AppsFailedOn(serverID) {
+		c.add(KindApp, app.GetMeta().GetId())
 	}
 	for j := range st.BackupJobsOn(serverID) {
 		c.add(KindBackupJob, j.GetMeta().GetId())

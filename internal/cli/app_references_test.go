@@ -48,10 +48,10 @@ func TestAppWithoutInstancesKeepsItsResources(t *testing.T) {
 		a.expect("", tt[0], 1, tt[1])
 	}
 
-	g := catalog.Named(&a.state().Apps, "mac")
+	app := catalog.Named(&a.state().Apps, "mac")
 	a.must(a.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
-		Meta: &argonv1.Meta{Name: "mac-1"}, Kind: record.KindContainer, Spec: g.GetSpec().GetTemplate(),
-		InstanceOf: &argonv1.InstanceOf{AppId: g.GetMeta().GetId(), App: "mac", Number: 1},
+		Meta: &argonv1.Meta{Name: "mac-1"}, Kind: record.KindContainer, Spec: app.GetSpec().GetTemplate(),
+		InstanceOf: &argonv1.InstanceOf{AppId: app.GetMeta().GetId(), App: "mac", Number: 1},
 	}))
 	const rule = "{kind: firewall, name: guard, spec: {networkId: back, action: deny, to: [{machineId: mac-1}]}}"
 	a.expect(rule, applyStdin, 0, "")

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"sigs.k8s.io/yaml"
 
-	"github.com/argon-cluster/argon/internal/control/apply"
+	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
@@ -336,7 +336,7 @@ func (a *applyTester) testValue(kind string, path fieldPath, value string) (reje
 
 // TestApplyIsIdempotent checks that applying a document a second time changes nothing, both after a
 // creation and after an update. It uses reflection to cover every field of every resource kind. If
-// the test fails for a new field, handle that field in the kind's descriptor in control/apply, or
+// the test fails for a new field, handle that field in the kind's descriptor in apply, or
 // add a value to fieldSamples.
 func TestApplyIsIdempotent(t *testing.T) {
 	t.Parallel()

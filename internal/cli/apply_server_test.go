@@ -20,8 +20,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/rpc"
 )
@@ -33,10 +33,10 @@ type apiServer struct {
 
 	t     *testing.T
 	dir   string
-	parts *ops.Parts
+	parts *resource.Env
 }
 
-func (s *apiServer) Parts() *ops.Parts { return s.parts }
+func (s *apiServer) Env() *resource.Env { return s.parts }
 
 func (s *apiServer) Condition() (argonv1.ClusterState, string) {
 	return argonv1.ClusterState_CLUSTER_STATE_READY, ""
@@ -67,9 +67,9 @@ func (s *apiServer) state() *catalog.State {
 }
 
 // unreachablePeers represents the other servers, which exist only in the catalog.
-type unreachablePeers struct{ ops.Peers }
+type unreachablePeers struct{ resource.Peers }
 
-func (unreachablePeers) Images(string) (ops.ImagePeer, error) { return nil, net.ErrClosed }
+func (unreachablePeers) Images(string) (resource.ImagePeer, error) { return nil, net.ErrClosed }
 
 func startAPIServer(t *testing.T) *apiServer {
 	t.Helper()
@@ -83,7 +83,7 @@ func startAPIServer(t *testing.T) *apiServer {
 	view := catalog.NewView(store, log)
 	images, err := image.NewStore(image.Options{Dir: filepath.Join(t.TempDir(), "images"), Log: log})
 	s.must(err)
-	s.parts = &ops.Parts{
+	s.parts = &resource.Env{
 		ServerID: "s1", Store: store, View: view, Ledgers: placement.NewLedgers(view), Images: images, Now: time.Now, Log: log,
 		Lost: func() map[string]time.Time { return nil }, Peers: unreachablePeers{}, Secrets: keys,
 	}

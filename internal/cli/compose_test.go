@@ -10,7 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // shopProject returns a Compose project whose service "web" has the given keys.
@@ -149,7 +149,7 @@ func TestComposeHandsOverPortsAndVolumes(t *testing.T) {
 		Meta: a.state().NewMeta("v-web-1"), Kind: record.KindContainer,
 		InstanceOf: &argonv1.InstanceOf{AppId: web.GetMeta().GetId(), Number: 1},
 	}
-	a.must(apps.ApplySpec(a.state(), web, instance))
+	a.must(appplan.ApplySpec(a.state(), web, instance))
 	a.must(a.parts.Store.Machines.Create(t.Context(), instance))
 
 	renamed := fmt.Sprintf(project, "www: {"+mounts+"}")

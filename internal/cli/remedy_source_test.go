@@ -22,7 +22,7 @@ var commandsAllowed = map[string]string{
 	"cluster/recovery/recover.go":      "runs in the CLI's process",
 	"cluster/recovery/rejoin.go":       "runs in the CLI's process",
 	"cluster/secret/secret.go":         "input of a hash",
-	"control/ops/supportops/bundle.go": "README of the support bundle",
+	"resource/support/bundle.go": "README of the support bundle",
 	"daemon/start.go":                  "status line of the systemd unit",
 	"host/install/install.go":          "runs in the CLI's process",
 	"image/vmimport/incus.go":          "runs in the CLI's process",

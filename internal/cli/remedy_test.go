@@ -14,9 +14,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/command"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/apiview"
-	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/apiview"
+	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
 
 // TestRemediesAreValidCommands checks that the commands that the CLI suggests after an error are
@@ -111,16 +111,16 @@ func TestRemedyDefaults(t *testing.T) {
 // The CLI appends the suggested commands to each warning or problem from the server, regardless of
 // which response field contains it.
 func TestResponsesHaveRemedies(t *testing.T) {
-	st := opstest.NewState("a", "b")
+	st := resourcetest.NewState("a", "b")
 	st.Servers.Get("a").Disks = []*argonv1.Disk{{Name: "d1", Problem: record.DiskNotFound}}
-	db := opstest.PutVolume(st, "db")
+	db := resourcetest.PutVolume(st, "db")
 	m := &argonv1.Machine{Spec: &argonv1.MachineSpec{VolumeIds: []string{"db"}}, Status: &argonv1.MachineStatus{}}
 	machine := func(reason string) *argonv1.MachineView {
 		m.Status.Reason = reason
 		return apiview.Machine(st, m)
 	}
 	warnings := apiview.Hints(apiview.Warnings(st.Relink()))
-	status := &argonv1.StatusResponse{Warnings: ops.Texts(warnings), Hints: ops.Actionable(warnings...)}
+	status := &argonv1.StatusResponse{Warnings: resource.Texts(warnings), Hints: resource.Actionable(warnings...)}
 	for want, res := range map[string]proto.Message{
 		"server c is down: start it, or `argon server rm --force` it if it is permanently lost":                                                 status,
 		"not found: connect it and run `argon disk add`, or run `argon disk rm` if it is lost":                                                  &argonv1.GetServerResponse{Server: apiview.Server(st, st.Servers.Get("a"))},

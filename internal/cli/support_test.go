@@ -16,17 +16,17 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/supportops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/support"
 	"github.com/argon-cluster/argon/internal/daemon"
 )
 
 // diagnose returns simulated diagnostics for two servers. The first server fails to produce one
 // file, and also returns a file path that points outside its own directory in the support bundle.
 // The second server is unreachable.
-func diagnose(_ context.Context, req *argonv1.DiagnoseRequest, s ops.Sender[argonv1.DiagnoseResponse]) error {
+func diagnose(_ context.Context, req *argonv1.DiagnoseRequest, s resource.Sender[argonv1.DiagnoseResponse]) error {
 	if req.GetServer() != "" {
-		return ops.Errorf(ops.ReasonUnavailable, "connection refused")
+		return resource.Errorf(resource.ReasonUnavailable, "connection refused")
 	}
 	for _, m := range []*argonv1.DiagnoseResponse{
 		{File: "argon.log", Data: []byte("one ")},
@@ -129,5 +129,5 @@ func (f *fakeAPI) GetSupportBundle(ctx context.Context, r *argonv1.GetSupportBun
 	status := func(ctx context.Context) (*argonv1.StatusResponse, error) {
 		return f.Status(ctx, &argonv1.StatusRequest{})
 	}
-	return supportops.Collector{Status: status, Diagnose: diagnose, Now: time.Now}.GetSupportBundle(ctx, r, s)
+	return support.Collector{Status: status, Diagnose: diagnose, Now: time.Now}.GetSupportBundle(ctx, r, s)
 }

@@ -40,11 +40,11 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
-	"github.com/argon-cluster/argon/internal/control/controller"
-	"github.com/argon-cluster/argon/internal/control/leadership"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/backupops"
-	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/controller"
+	"github.com/argon-cluster/argon/internal/controller/leadership"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/backups"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/host/capability"
@@ -80,8 +80,8 @@ import (
 // group snapshot.
 const groupSnapshotTimeout = 5 * time.Second
 
-// memberParts holds the components that exist only once the server has joined a cluster.
-type memberParts struct {
+// components holds the components that exist only once the server has joined a cluster.
+type components struct {
 	serverID  string
 	store     *catalog.Store
 	view      *catalog.View
@@ -122,9 +122,9 @@ type memberParts struct {
 }
 
 // build constructs the components of a member whose catalog is open. It does not start them.
-func (s *server) build(ctx context.Context) (m *memberParts, err error) {
+func (s *server) build(ctx context.Context) (m *components, err error) {
 	id := s.member.ID()
-	m = &memberParts{serverID: id, store: s.member.Store(), gate: lease.NewGate(boottime.Now)}
+	m = &components{serverID: id, store: s.member.Store(), gate: lease.NewGate(boottime.Now)}
 	about, err := m.store.Cluster(ctx)
 	if err != nil {
 		return nil, err
@@ -190,7 +190,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 	stores := volume.NewRegistry(store, files, m.rbd)
 	movable := &move.Attacher{Stores: stores, Catalog: store.Catalog, View: store.View, Note: store.Note}
 	restorable := &restore.Attacher{
-		Stores: movable, Catalog: storage.Records{Store: m.store}, View: store.View, Source: backupops.RestoreSource{Parts: s.Parts}, Note: store.Note,
+		Stores: movable, Catalog: storage.Records{Store: m.store}, View: store.View, Source: backups.RestoreSource{Env: s.Env}, Note: store.Note,
 	}
 	m.mirror = store
 	m.volumes = storage.NewVolumes(storage.Options{
@@ -250,7 +250,7 @@ func (s *server) build(ctx context.Context) (m *memberParts, err error) {
 }
 
 // newPorts constructs the component that serves published ports.
-func (s *server) newPorts(m *memberParts) *network.Ports {
+func (s *server) newPorts(m *components) *network.Ports {
 	return network.NewPorts(network.Options{
 		Address: s.enrollment.Address(), ServerID: s.member.ID(),
 		Published: func() ([]network.Publication, <-chan struct{}) {
@@ -270,7 +270,7 @@ func (s *server) newPorts(m *memberParts) *network.Ports {
 }
 
 // newTransport constructs the component that transfers guest state to other servers.
-func (s *server) newTransport(m *memberParts) *transport.Transport {
+func (s *server) newTransport(m *components) *transport.Transport {
 	return &transport.Transport{
 		Dial: func(ctx context.Context, serverID string) (net.Conn, error) {
 			return m.peers.DialData(ctx, serverID, transport.ALPN)
@@ -284,14 +284,14 @@ func (s *server) candidate() leadership.Candidate {
 	return leadership.Candidate{Member: s.member, Lead: s.member.Election.Lead, SmallCluster: s.smallCluster}
 }
 
-func (s *server) newMeter(m *memberParts, volumes *metrics.Volumes) *meter.Meter {
+func (s *server) newMeter(m *components, volumes *metrics.Volumes) *meter.Meter {
 	domains, _ := s.xen.(hypervisor.Accountant)
 	guestMemory := func(of *argonv1.Machine) uint64 { return m.agent.MemoryInUse(of) }
 	return meter.New(m.serverID, s.guests, domains, m.view.State, volumes, guestMemory)
 }
 
 // newReporter constructs the component that keeps this server's record up to date.
-func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
+func (s *server) newReporter(m *components) *serverstatus.Reporter {
 	hasNFSClient := capability.Cache(nfsmount.Available) // each check may run modprobe
 	return &serverstatus.Reporter{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Events: m.events,
@@ -332,7 +332,7 @@ func (s *server) newReporter(m *memberParts) *serverstatus.Reporter {
 }
 
 // close closes the components that do not stop with their context.
-func (m *memberParts) close(log *slog.Logger) {
+func (m *components) close(log *slog.Logger) {
 	m.apps.Close()
 	m.peers.Close()
 	m.repositories.Close()
@@ -343,7 +343,7 @@ func (m *memberParts) close(log *slog.Logger) {
 
 // onLeaseRenewed returns a callback that passes each new lease deadline to the supervisor and the
 // agent.
-func (m *memberParts) onLeaseRenewed(ctx context.Context, s *server) func(time.Duration) {
+func (m *components) onLeaseRenewed(ctx context.Context, s *server) func(time.Duration) {
 	return func(until time.Duration) {
 		if err := s.Supervisor.SetDeadline(ctx, until); err != nil {
 			s.Log.Error("failed to send lease deadline to supervisor", "err", err)
@@ -355,14 +355,14 @@ func (m *memberParts) onLeaseRenewed(ctx context.Context, s *server) func(time.D
 	}
 }
 
-func (s *server) openLocal(m *memberParts) (*local.Store, error) {
+func (s *server) openLocal(m *components) (*local.Store, error) {
 	return local.Open(local.Options{
 		ServerID: s.member.ID(), FS: layer.OS{}, Dir: s.paths.local(), RunDir: filepath.Dir(s.paths.nbd("x")), ReserveBytes: host.ReservedBytes,
 		Catalog: storage.Records{Store: m.store}, View: storage.View{View: m.view}, Note: storage.Notes(m.events, m.view), Log: s.Log,
 	})
 }
 
-func (s *server) newRBD(m *memberParts, barrier rbd.Barrier) *rbd.Store {
+func (s *server) newRBD(m *components, barrier rbd.Barrier) *rbd.Store {
 	view := storage.View{View: m.view}
 	return &rbd.Store{
 		ServerID: m.serverID, Dir: s.paths.rbdSockets(), Catalog: storage.Records{Store: m.store}, View: view, Barrier: barrier,
@@ -372,7 +372,7 @@ func (s *server) newRBD(m *memberParts, barrier rbd.Barrier) *rbd.Store {
 
 // newDataPort constructs the data port, which routes connections from other servers to replicas and
 // guests.
-func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
+func (s *server) newDataPort(m *components, clusterID string) *dataport.Port {
 	replicas := func(ctx context.Context, conn *tls.Conn, serverID string) {
 		server := m.view.State().Servers.Get(serverID)
 		peer := mirror.Peer{ServerID: serverID, MayInspect: server != nil && !record.Confined(server)}
@@ -401,9 +401,9 @@ func (s *server) newDataPort(m *memberParts, clusterID string) *dataport.Port {
 	})
 }
 
-// rpcParts returns the components that the API handlers use.
-func (s *server) rpcParts(m *memberParts) *ops.Parts {
-	return &ops.Parts{
+// resourceEnv returns the components that the API handlers use.
+func (s *server) resourceEnv(m *components) *resource.Env {
+	return &resource.Env{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
 		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, SpoofedPackets: m.networks.SpoofedPackets, AddressInUse: vip.InUse, Secrets: m.secrets.Keys(),
 		Volumes:      backend.Volumes{Agent: m.agent, Mirror: m.mirror, RBD: m.rbd},

@@ -32,7 +32,7 @@ func newEngine(p paths, runner proc.Runner) (*container.Engine, error) {
 }
 
 // newContainers constructs the driver and engine with which the agent runs app instances.
-func (s *server) newContainers(m *memberParts) (hypervisor.Hypervisor, *container.Engine, error) {
+func (s *server) newContainers(m *components) (hypervisor.Hypervisor, *container.Engine, error) {
 	engine, err := newEngine(s.paths, s.runner)
 	if err != nil {
 		return nil, nil, err

@@ -26,8 +26,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/enrollment"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/proc"
@@ -188,7 +188,7 @@ type server struct {
 	// api serves the API on all of this server's addresses, so that they share the limits on each peer.
 	api *http.Server
 	// freezer is shared by the API and the backup jobs.
-	freezer *volumeops.Freezer
+	freezer *volumes.Freezer
 	// consoleCertificates holds the certificates for browsers.
 	consoleCertificates atomic.Pointer[frontend.Selection]
 	// The ready channel is closed once the components of a cluster member (memberParts) are
@@ -196,7 +196,7 @@ type server struct {
 	ready, stopped chan struct{}
 
 	mu    sync.Mutex
-	parts *ops.Parts
+	parts *resource.Env
 	peers rpc.Peers
 }
 
@@ -277,17 +277,17 @@ func (s *server) publicTLS() *tls.Config {
 }
 
 // identify returns the caller of a TLS connection.
-func (s *server) identify(state tls.ConnectionState) (ops.Caller, error) {
+func (s *server) identify(state tls.ConnectionState) (resource.Caller, error) {
 	id, err := pki.PeerIdentity(state)
 	if err != nil {
-		return ops.Caller{}, err
+		return resource.Caller{}, err
 	}
-	c := ops.Caller{Kind: ops.Client, ID: id.ID, Serial: id.Serial, Expires: id.Expires, ConfinedCert: id.Confined}
+	c := resource.Caller{Kind: resource.Client, ID: id.ID, Serial: id.Serial, Expires: id.Expires, ConfinedCert: id.Confined}
 	switch id.Kind {
 	case pki.KindServer:
-		c.Kind = ops.Server
+		c.Kind = resource.Server
 	case pki.KindMonitor:
-		c.Kind = ops.Monitor
+		c.Kind = resource.Monitor
 	}
 	return c, nil
 }

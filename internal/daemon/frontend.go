@@ -7,11 +7,11 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/argon-cluster/argon/internal/agent/frontend"
-	"github.com/argon-cluster/argon/internal/control/consolecert"
+	"github.com/argon-cluster/argon/internal/resource/consolecert"
 )
 
 // runFrontend serves the console IP, the console's certificates and ACME challenges.
-func (s *server) runFrontend(ctx context.Context, m *memberParts) error {
+func (s *server) runFrontend(ctx context.Context, m *components) error {
 	address := frontend.Address{
 		ServerID: m.serverID, Port: uint16(s.APIPort), Store: m.store, View: m.view, Lease: m.gate.Remaining, Serve: s.serveAPIAlso, Log: s.Log,
 	}
@@ -24,6 +24,6 @@ func (s *server) runFrontend(ctx context.Context, m *memberParts) error {
 	return g.Wait()
 }
 
-func (m *memberParts) consoleVault() consolecert.Vault {
+func (m *components) consoleVault() consolecert.Vault {
 	return consolecert.Vault{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Now: time.Now}
 }

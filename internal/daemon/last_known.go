@@ -46,7 +46,7 @@ func (s *server) serveLastKnown(ctx context.Context, data net.Listener) error {
 
 // keepLastKnown keeps the snapshot for the next daemon up to date until ctx is done. The view must be
 // loaded.
-func (s *server) keepLastKnown(ctx context.Context, m *memberParts) error {
+func (s *server) keepLastKnown(ctx context.Context, m *components) error {
 	lastknown.Keep(ctx, s.paths.lastKnown(), func() *lastknown.Snapshot {
 		return lastknown.Take(s.startID, m.view.State(), m.networks.Served(), m.guestPorts.Backends())
 	}, s.Log)

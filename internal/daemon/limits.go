@@ -40,6 +40,6 @@ func (s *server) limitedPeer(state tls.ConnectionState) (serverID string, limite
 	if err != nil || id.Kind != pki.KindServer {
 		return "", false
 	}
-	p := s.Parts()
-	return id.ID, p == nil || dataport.Limited(p.View.State(), id.ID)
+	env := s.Env()
+	return id.ID, env == nil || dataport.Limited(env.View.State(), id.ID)
 }

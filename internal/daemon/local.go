@@ -7,7 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/rpc"
 	"github.com/argon-cluster/argon/internal/rpc/backend"
@@ -24,8 +24,8 @@ func (s *server) LogDir() string { return LogDir(s.paths.dir) }
 // Metrics implements rpc.Local.
 func (s *server) Metrics() http.Handler { return s.metrics.Handler(s.member.RunsEtcd) }
 
-// Parts implements rpc.Local.
-func (s *server) Parts() *ops.Parts {
+// Env implements rpc.Local.
+func (s *server) Env() *resource.Env {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.parts
@@ -73,8 +73,8 @@ func (s *server) SetDataAddress(ctx context.Context, address string) error {
 }
 
 // Introduce implements rpc.Local.
-func (s *server) Introduce(who ops.Caller, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
-	if who.Kind != ops.Server {
+func (s *server) Introduce(who resource.Caller, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
+	if who.Kind != resource.Server {
 		return nil, fmt.Errorf("caller %s is not a server", who.ID)
 	}
 	return s.member.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: who.ID, Serial: who.Serial, Confined: who.ConfinedCert}, req)

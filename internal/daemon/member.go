@@ -11,20 +11,18 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/app"
 	"github.com/argon-cluster/argon/internal/agent/cephnode"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/quarantine"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/redundancy"
-	"github.com/argon-cluster/argon/internal/control/backupjob"
-	"github.com/argon-cluster/argon/internal/control/cephstore"
-	"github.com/argon-cluster/argon/internal/control/clustershutdown"
-	"github.com/argon-cluster/argon/internal/control/consolecert"
-	"github.com/argon-cluster/argon/internal/control/consoleip"
-	"github.com/argon-cluster/argon/internal/control/controller"
-	"github.com/argon-cluster/argon/internal/control/keyrotation"
-	"github.com/argon-cluster/argon/internal/control/notify"
-	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
-	"github.com/argon-cluster/argon/internal/control/ops/taskops"
-	"github.com/argon-cluster/argon/internal/control/quarantine"
-	"github.com/argon-cluster/argon/internal/control/subvolumes"
+	"github.com/argon-cluster/argon/internal/controller"
+	"github.com/argon-cluster/argon/internal/controller/backupjob"
+	"github.com/argon-cluster/argon/internal/controller/cephstore"
+	"github.com/argon-cluster/argon/internal/controller/keyrotation"
+	"github.com/argon-cluster/argon/internal/controller/notify"
+	"github.com/argon-cluster/argon/internal/controller/subvolumes"
+	"github.com/argon-cluster/argon/internal/controller/webconsole"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
+	"github.com/argon-cluster/argon/internal/resource/tasks"
 	"github.com/argon-cluster/argon/internal/share"
 )
 
@@ -99,7 +97,7 @@ const restartTime = 15 * time.Second
 
 // holdLease extends the lease so that guests keep running across a restart. If that fails, the
 // current lease may still be long enough.
-func (s *server) holdLease(ctx context.Context, m *memberParts) {
+func (s *server) holdLease(ctx context.Context, m *components) {
 	if err := s.member.Lease.Hold(ctx, restartTime, m.onLeaseRenewed(ctx, s)); err != nil {
 		s.Log.Warn("failed to extend lease for restart", "err", err)
 	}
@@ -109,7 +107,7 @@ func (s *server) holdLease(ctx context.Context, m *memberParts) {
 // callback moves two deadlines back to the end of a normal-length lease. One is the deadline at
 // which the supervisor freezes the guests. The other is the deadline at which the kernel stops
 // answering for the guests' IP addresses.
-func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Duration) error {
+func (s *server) limitLease(ctx context.Context, m *components) func(time.Duration) error {
 	return func(until time.Duration) error {
 		m.gate.Limit(until)
 		m.fence.LimitLease(until)
@@ -119,12 +117,12 @@ func (s *server) limitLease(ctx context.Context, m *memberParts) func(time.Durat
 
 // runLoops waits for the catalog and then runs the agent and the other reconciliation loops. At
 // shutdown they stop before the base components that runMember starts.
-func (s *server) runLoops(ctx context.Context, m *memberParts) error {
+func (s *server) runLoops(ctx context.Context, m *components) error {
 	if err := s.waitForCatalog(ctx, m.view); err != nil {
 		return ignoreCancel(err)
 	}
 	s.mu.Lock()
-	s.parts, s.peers = s.rpcParts(m), m.peers
+	s.parts, s.peers = s.resourceEnv(m), m.peers
 	s.mu.Unlock()
 	close(s.ready)
 	g, ctx := errgroup.WithContext(ctx)
@@ -149,7 +147,7 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 		func(ctx context.Context) error { return s.member.Renewer.Run(ctx, m.view) },
 		s.member.WatchSuccession,
 		m.apps.Run,
-		backupjob.Runner{Parts: s.Parts(), Freezer: s.freezer, CephAccess: m.cephAccess}.Run,
+		backupjob.Runner{Env: s.Env(), Freezer: s.freezer, CephAccess: m.cephAccess}.Run,
 		func(ctx context.Context) error {
 			return app.ReleaseMountPoints(ctx, m.view, m.serverID, m.mounts, s.Log)
 		},
@@ -164,7 +162,7 @@ func (s *server) runLoops(ctx context.Context, m *memberParts) error {
 }
 
 // runCephNode manages this server's Ceph daemons.
-func (s *server) runCephNode(ctx context.Context, m *memberParts) error {
+func (s *server) runCephNode(ctx context.Context, m *components) error {
 	node := cephnode.Reconciler{
 		ServerID: m.serverID, Dir: s.paths.ceph(), RunDir: s.paths.cephSockets(),
 		Catalog: m.store, View: m.view, Clients: m.ceph, Supervisor: s.services, BlockPorts: s.blockCeph, Log: s.Log,
@@ -173,9 +171,9 @@ func (s *server) runCephNode(ctx context.Context, m *memberParts) error {
 }
 
 // lead runs the leader-only loops.
-func (s *server) lead(ctx context.Context, m *memberParts) error {
+func (s *server) lead(ctx context.Context, m *components) error {
 	links := &redundancy.Watcher{ServerID: s.member.ID(), State: m.view.State, Probe: s.member.Paths.Probe, Emit: m.events.Put}
-	defer s.metrics.RegisterLeader(m.view.State, func() int { return len(clusterops.Warnings(ctx, s.Parts())) }, links.Unreachable)()
+	defer s.metrics.RegisterLeader(m.view.State, func() int { return len(clusters.Warnings(ctx, s.Env())) }, links.Unreachable)()
 	guard := quarantine.New(quarantine.Options{
 		Store: m.store, State: m.view.State, Emit: m.events.Put, Inject: s.injectFault, Log: s.Log,
 	})
@@ -189,7 +187,7 @@ func (s *server) lead(ctx context.Context, m *memberParts) error {
 }
 
 // leaderLoops returns the leader's loops, by the names under which their faults are reported.
-func (s *server) leaderLoops(m *memberParts, guard *quarantine.Guard) map[string]func(context.Context) error {
+func (s *server) leaderLoops(m *components, guard *quarantine.Guard) map[string]func(context.Context) error {
 	withView := func(loop func(context.Context, *catalog.View) error) func(context.Context) error {
 		return func(ctx context.Context) error { return loop(ctx, m.view) }
 	}
@@ -209,7 +207,7 @@ func (s *server) leaderLoops(m *memberParts, guard *quarantine.Guard) map[string
 			Store: m.store, View: m.view, Client: m.ceph.Client, Lost: m.observer.Lost,
 			FailingOver: reports.Pending, Log: s.Log,
 		}.Run,
-		"cluster shutdown": clustershutdown.Leader{
+		"cluster shutdown": controller.ShutdownLeader{
 			ServerID: m.serverID, Store: m.store, View: m.view, Now: time.Now, Log: s.Log,
 		}.Run,
 		"relay": func(ctx context.Context) error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) },
@@ -217,12 +215,12 @@ func (s *server) leaderLoops(m *memberParts, guard *quarantine.Guard) map[string
 		"membership":   withView(s.member.Membership.Lead),
 		"CA rotation":  withView(s.member.Issuer.RunCARotation),
 		"discovery":    withView(s.member.Discovery.IntroduceToLostServers),
-		"console IP":   consoleip.Leader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run,
-		"certificate":  (&consolecert.Leader{Vault: m.consoleVault(), Log: s.Log}).Run,
+		"console IP":   webconsole.IPLeader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run,
+		"certificate":  (&webconsole.CertificateLeader{Vault: m.consoleVault(), Log: s.Log}).Run,
 		"key rotation": (&keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}).Run,
-		"task":         taskops.Leader{Store: m.store, View: m.view, Guard: guard, Now: time.Now, Log: s.Log}.Run,
-		"backup":       backupjob.Leader{Parts: s.Parts(), Guard: guard}.Run,
-		"notification": notify.Leader{Parts: s.Parts(), Warnings: clusterops.Warnings}.Run,
+		"task":         tasks.Leader{Store: m.store, View: m.view, Guard: guard, Now: time.Now, Log: s.Log}.Run,
+		"backup":       backupjob.Leader{Env: s.Env(), Guard: guard}.Run,
+		"notification": notify.Leader{Env: s.Env(), Warnings: clusters.Warnings}.Run,
 	}
 }
 
@@ -256,6 +254,6 @@ func (s *server) waitForCatalog(ctx context.Context, view *catalog.View) error {
 	}
 }
 
-func (m *memberParts) cephAccess(ctx context.Context, st *catalog.State, mount share.Mount, hostname string) (*share.CephAccess, error) {
+func (m *components) cephAccess(ctx context.Context, st *catalog.State, mount share.Mount, hostname string) (*share.CephAccess, error) {
 	return app.PrepareCephMount(ctx, st, m.ceph, mount, hostname)
 }

@@ -1,6 +1,7 @@
-// Package host measures the host that a server runs on: memory, CPUs and file system capacity. It
-// also manages the ballast file that reserves disk space for etcd.
+// Package host and its subpackages wrap the Linux primitives that Argon builds on: processes and their supervisor,
+// cgroups, namespaces, sandboxes, devices, installation and log files. Nothing under host reads the catalog or knows
+// what a resource is used for.
 //
-// Its subpackages wrap Linux primitives such as processes and cgroups. Nothing under host reads the
-// catalog or knows what a resource is used for.
+// This package itself measures memory, CPUs and file system capacity, and manages the ballast file that reserves disk
+// space for etcd.
 package host

@@ -6,19 +6,20 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/argon-cluster/argon/internal/control/apply"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/appops"
-	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
-	"github.com/argon-cluster/argon/internal/control/ops/imageops"
-	"github.com/argon-cluster/argon/internal/control/ops/machineops"
-	"github.com/argon-cluster/argon/internal/control/ops/networkops"
-	"github.com/argon-cluster/argon/internal/control/ops/secretops"
-	"github.com/argon-cluster/argon/internal/control/ops/serverops"
-	"github.com/argon-cluster/argon/internal/control/ops/shareops"
-	"github.com/argon-cluster/argon/internal/control/ops/storeops"
-	"github.com/argon-cluster/argon/internal/control/ops/supportops"
-	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/controller/whatif"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/apps"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
+	"github.com/argon-cluster/argon/internal/resource/images"
+	"github.com/argon-cluster/argon/internal/resource/machines"
+	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
+	"github.com/argon-cluster/argon/internal/resource/servers"
+	"github.com/argon-cluster/argon/internal/resource/shares"
+	"github.com/argon-cluster/argon/internal/resource/stores"
+	"github.com/argon-cluster/argon/internal/resource/support"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
 // This file adapts API operations to Connect RPC handlers. An operation is a method of a service in
@@ -35,7 +36,7 @@ func unary[S, Req, Res any](ctx context.Context, req *Req, service func() (S, er
 }
 
 // serverStream runs an operation that has one request and a stream of responses.
-func serverStream[S, Req, Res any](ctx context.Context, req *Req, stream *connect.ServerStream[Res], service func() (S, error), op func(S, context.Context, *Req, ops.Sender[Res]) error) error {
+func serverStream[S, Req, Res any](ctx context.Context, req *Req, stream *connect.ServerStream[Res], service func() (S, error), op func(S, context.Context, *Req, resource.Sender[Res]) error) error {
 	s, err := service()
 	if err != nil {
 		return err
@@ -45,7 +46,7 @@ func serverStream[S, Req, Res any](ctx context.Context, req *Req, stream *connec
 }
 
 // bidiStream runs an operation that has a stream in each direction.
-func bidiStream[S, Req, Res any](ctx context.Context, stream *connect.BidiStream[Req, Res], service func() (S, error), op func(S, context.Context, ops.Stream[Req, Res]) error) error {
+func bidiStream[S, Req, Res any](ctx context.Context, stream *connect.BidiStream[Req, Res], service func() (S, error), op func(S, context.Context, resource.Stream[Req, Res]) error) error {
 	s, err := service()
 	if err != nil {
 		return err
@@ -57,7 +58,7 @@ func bidiStream[S, Req, Res any](ctx context.Context, stream *connect.BidiStream
 // markForwarded records in the context whether another server forwarded the call.
 func markForwarded(ctx context.Context) context.Context {
 	call := callInfo(ctx)
-	return ops.WithForwarded(ctx, call != nil && call.RequestHeader().Get(forwarded) != "")
+	return resource.WithForwarded(ctx, call != nil && call.RequestHeader().Get(forwarded) != "")
 }
 
 // callInfo returns the procedure and the headers of the call whose handler received ctx.
@@ -66,12 +67,12 @@ func callInfo(ctx context.Context) connect.CallInfo {
 	return call
 }
 
-// callerSender implements ops.Sender.
+// callerSender implements resource.Sender.
 type callerSender[Res any] struct{ stream *connect.ServerStream[Res] }
 
 func (s callerSender[Res]) Send(m *Res) error { return fromConnect(s.stream.Send(m)) }
 
-// callerStream implements ops.Stream.
+// callerStream implements resource.Stream.
 type callerStream[Req, Res any] struct{ stream *connect.BidiStream[Req, Res] }
 
 func (s callerStream[Req, Res]) Send(m *Res) error { return fromConnect(s.stream.Send(m)) }
@@ -84,105 +85,105 @@ func (s callerStream[Req, Res]) Receive() (*Req, error) {
 // The following methods return the services on which API operations are called. On a server that is
 // not a cluster member, only the methods named bootstrap and host succeed.
 
-func (a *API) bootstrap() (clusterops.Bootstrap, error) {
-	return clusterops.Bootstrap{Local: a.local}, nil
+func (a *API) bootstrap() (clusters.Bootstrap, error) {
+	return clusters.Bootstrap{Local: a.local}, nil
 }
 
-func (a *API) host() (serverops.Host, error) {
-	return serverops.Host{Local: a.local, WriteMetrics: a.writeMetrics}, nil
+func (a *API) host() (servers.Host, error) {
+	return servers.Host{Local: a.local, WriteMetrics: a.writeMetrics}, nil
 }
 
-func (a *API) floatingIPs() (networkops.FloatingIPs, error) {
-	p, err := a.parts()
-	return networkops.FloatingIPs{Parts: p}, err
+func (a *API) floatingIPs() (networks.FloatingIPs, error) {
+	env, err := a.env()
+	return networks.FloatingIPs{Env: env}, err
 }
 
-func (a *API) stores() (storeops.Stores, error) {
-	p, err := a.parts()
-	return storeops.Stores{Parts: p}, err
+func (a *API) stores() (stores.Service, error) {
+	env, err := a.env()
+	return stores.Service{Env: env}, err
 }
 
-func (a *API) apps() (appops.Apps, error) {
-	p, err := a.parts()
-	return appops.Apps{Parts: p}, err
+func (a *API) apps() (apps.Service, error) {
+	env, err := a.env()
+	return apps.Service{Env: env}, err
 }
 
-func (a *API) shares() (shareops.Shares, error) {
+func (a *API) shares() (shares.Service, error) {
 	apps, err := a.apps()
-	return shareops.Shares{Parts: apps.Parts}, err
+	return shares.Service{Env: apps.Env}, err
 }
 
-func (a *API) catalogFeed() (clusterops.Catalog, error) {
-	p, err := a.parts()
-	return clusterops.Catalog{Parts: p, Followers: &a.followers}, err
+func (a *API) catalogFeed() (clusters.Catalog, error) {
+	env, err := a.env()
+	return clusters.Catalog{Env: env, Followers: &a.followers}, err
 }
 
-func (a *API) checkpoints() (machineops.Checkpoints, error) {
-	p, err := a.parts()
-	return machineops.Checkpoints{Parts: p}, err
+func (a *API) checkpoints() (machines.Checkpoints, error) {
+	env, err := a.env()
+	return machines.Checkpoints{Env: env}, err
 }
 
-func (a *API) cluster() (clusterops.Cluster, error) {
-	p, err := a.parts()
-	return clusterops.Cluster{Parts: p, Backups: &a.backups}, err
+func (a *API) cluster() (clusters.Service, error) {
+	env, err := a.env()
+	return clusters.Service{Env: env, Backups: &a.backups}, err
 }
 
-func (a *API) events() (clusterops.Events, error) {
-	p, err := a.parts()
-	return clusterops.Events{Parts: p}, err
+func (a *API) events() (clusters.Events, error) {
+	env, err := a.env()
+	return clusters.Events{Env: env}, err
 }
 
-func (a *API) firewall() (networkops.Firewall, error) {
-	p, err := a.parts()
-	return networkops.Firewall{Parts: p}, err
+func (a *API) firewall() (networks.Firewall, error) {
+	env, err := a.env()
+	return networks.Firewall{Env: env}, err
 }
 
-func (a *API) images() (imageops.Images, error) {
-	p, err := a.parts()
-	return imageops.Images{Parts: p}, err
+func (a *API) images() (images.Service, error) {
+	env, err := a.env()
+	return images.Service{Env: env}, err
 }
 
-func (a *API) machines() (machineops.Machines, error) {
-	p, err := a.parts()
-	return machineops.Machines{Parts: p, Freezer: a.freezer}, err
+func (a *API) machines() (machines.Service, error) {
+	env, err := a.env()
+	return machines.Service{Env: env, Freezer: a.freezer}, err
 }
 
-func (a *API) networks() (networkops.Networks, error) {
-	p, err := a.parts()
-	return networkops.Networks{Parts: p}, err
+func (a *API) networks() (networks.Service, error) {
+	env, err := a.env()
+	return networks.Service{Env: env}, err
 }
 
 func (a *API) resources() (apply.Service, error) {
-	p, err := a.parts()
-	return apply.NewService(p, a.freezer, a.callOnBehalf), err
+	env, err := a.env()
+	return apply.NewService(env, a.freezer, a.callOnBehalf), err
 }
 
-func (a *API) secrets() (secretops.Secrets, error) {
-	p, err := a.parts()
-	return secretops.Secrets{Parts: p}, err
+func (a *API) secrets() (secrets.Service, error) {
+	env, err := a.env()
+	return secrets.Service{Env: env}, err
 }
 
-func (a *API) servers() (serverops.Servers, error) {
-	p, err := a.parts()
-	return serverops.Servers{Parts: p, Local: a.local}, err
+func (a *API) servers() (servers.Service, error) {
+	env, err := a.env()
+	return servers.Service{Env: env, Local: a.local}, err
 }
 
-func (a *API) snapshots() (volumeops.Snapshots, error) {
-	p, err := a.parts()
-	return volumeops.Snapshots{Parts: p, Freezer: a.freezer}, err
+func (a *API) snapshots() (volumes.Snapshots, error) {
+	env, err := a.env()
+	return volumes.Snapshots{Env: env, Freezer: a.freezer}, err
 }
 
-func (a *API) volumes() (volumeops.Volumes, error) {
-	p, err := a.parts()
-	return volumeops.Volumes{Parts: p, Freezer: a.freezer}, err
+func (a *API) volumes() (volumes.Service, error) {
+	env, err := a.env()
+	return volumes.Service{Env: env, Freezer: a.freezer}, err
 }
 
-func (a *API) simulator() (clusterops.Simulator, error) {
-	p, err := a.parts()
-	return clusterops.Simulator{Parts: p, Running: &a.simulating}, err
+func (a *API) simulator() (whatif.Simulator, error) {
+	env, err := a.env()
+	return whatif.Simulator{Env: env, Running: &a.simulating}, err
 }
 
-func (a *API) support() (supportops.Collector, error) {
+func (a *API) support() (support.Collector, error) {
 	host, err := a.host()
-	return supportops.Collector{Status: a.clusterStatus, Diagnose: host.Diagnose, Now: time.Now}, err
+	return support.Collector{Status: a.clusterStatus, Diagnose: host.Diagnose, Now: time.Now}, err
 }

@@ -11,12 +11,12 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
-	"github.com/argon-cluster/argon/internal/compose"
-	"github.com/argon-cluster/argon/internal/control/authn"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
-	"github.com/argon-cluster/argon/internal/control/ops/taskops"
-	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/apply/compose"
+	"github.com/argon-cluster/argon/internal/auth/authn"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
+	"github.com/argon-cluster/argon/internal/resource/tasks"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
 // MaxMessage is the maximum size of a message in bytes. Streams carry images in chunks of at most 1
@@ -28,11 +28,11 @@ const vncPath = "/vnc"
 
 // Local is the server that the API runs on. It is safe for concurrent use.
 type Local interface {
-	ops.Local
+	resource.Local
 	// Metrics returns the handler for metrics scrapes.
 	Metrics() http.Handler
 	// Peers returns the connections to other servers. It is called only after this server has
-	// become a cluster member, that is, after the Parts method has returned a non-nil value.
+	// become a cluster member, that is, after the Env method has returned a non-nil value.
 	Peers() Peers
 }
 
@@ -41,7 +41,7 @@ type API struct {
 	local Local
 	log   *slog.Logger
 
-	freezer *volumeops.Freezer
+	freezer *volumes.Freezer
 	hasher  *authn.Hasher
 	compose compose.Uploads
 	// limiter limits logins, and the audit entries of each caller.
@@ -51,7 +51,7 @@ type API struct {
 	// followers counts the FollowCatalog streams of each confined server.
 	followers peerlimit.Counter
 	// recorder writes the tasks that start on this server.
-	recorder *taskops.Recorder
+	recorder *tasks.Recorder
 	// watchers counts the WatchCluster streams of each user.
 	watchers peerlimit.Counter
 	// fileRequests counts the requests that read files from backups.
@@ -64,7 +64,7 @@ type API struct {
 
 // New returns the API of a server.
 func New(local Local, log *slog.Logger) *API {
-	return &API{local: local, log: log, freezer: volumeops.NewFreezer(), hasher: authn.NewHasher(), compose: compose.NewUploads(), recorder: taskops.NewRecorder(permissionOf)}
+	return &API{local: local, log: log, freezer: volumes.NewFreezer(), hasher: authn.NewHasher(), compose: compose.NewUploads(), recorder: tasks.NewRecorder(permissionOf)}
 }
 
 // Handler returns the API's HTTP handler, which must be wrapped with [ForSocket] or [ForTLS].
@@ -103,14 +103,14 @@ func (a *API) Handler() http.Handler {
 	mux.HandleFunc("GET "+vncPath, a.webDisplay)
 	mux.HandleFunc("GET "+metricsPath, a.metrics)
 	mux.Handle("/debug/pprof/", a.profiles())
-	mux.HandleFunc("GET "+clusterops.InstallPath+"{token}", a.installScript)
-	mux.HandleFunc("GET "+clusterops.InstallPath+"{token}/argon", a.installBinary)
+	mux.HandleFunc("GET "+clusters.InstallPath+"{token}", a.installScript)
+	mux.HandleFunc("GET "+clusters.InstallPath+"{token}/argon", a.installBinary)
 	return a.forBrowsers(a.authenticated(a.inProject(a.whileAuthorized(a.throughVoter(withTransferControl(mux))))))
 }
 
-// parts returns the components that a server runs once it is a cluster member. It returns an error
+// env returns the components that a server runs once it is a cluster member. It returns an error
 // if this server is not a member yet.
-func (a *API) parts() (*ops.Parts, error) { return ops.MemberParts(a.local) }
+func (a *API) env() (*resource.Env, error) { return resource.MemberEnv(a.local) }
 
 // Freezer returns the freezer of guest file systems, which backup jobs share with the API.
-func (a *API) Freezer() *volumeops.Freezer { return a.freezer }
+func (a *API) Freezer() *volumes.Freezer { return a.freezer }

@@ -31,9 +31,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/history"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/opstest"
-	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/resourcetest"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/volume"
 )
@@ -47,7 +47,7 @@ type fixture struct {
 	etcd  *catalogtest.Etcd
 	store *catalog.Store
 	view  *catalog.View
-	parts *ops.Parts
+	env *resource.Env
 	local *fakeLocal
 
 	cluster     argonv1connect.ClusterServiceClient
@@ -65,32 +65,32 @@ type fixture struct {
 	secrets     argonv1connect.SecretServiceClient
 }
 
-// fakeLocal is a fake implementation of Local. The test sets the server components (ops.Parts) that
+// fakeLocal is a fake implementation of Local. The test sets the server components (resource.Env) that
 // it returns.
 type fakeLocal struct {
 	mu    sync.Mutex
-	parts *ops.Parts
+	env *resource.Env
 	peers Peers
 	logs  string
 	// first is the server that Init returns.
 	first *argonv1.Server
 }
 
-func (l *fakeLocal) Parts() *ops.Parts {
+func (l *fakeLocal) Env() *resource.Env {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.parts
+	return l.env
 }
 
 func (l *fakeLocal) Peers() Peers { return l.peers }
 
 // setPeers sets how the server reaches other servers.
 func (w *fixture) setPeers(peers Peers) {
-	w.local.peers, w.parts.Peers = peers, ForwardTo(peers, w.parts.ServerID)
+	w.local.peers, w.env.Peers = peers, ForwardTo(peers, w.env.ServerID)
 }
 
 func (l *fakeLocal) Condition() (argonv1.ClusterState, string) {
-	if l.Parts() == nil {
+	if l.Env() == nil {
 		return argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED, ""
 	}
 	return argonv1.ClusterState_CLUSTER_STATE_READY, ""
@@ -104,7 +104,7 @@ func (l *fakeLocal) Join(context.Context, *argonv1.JoinRequest) (*argonv1.JoinRe
 	return &argonv1.JoinResponse{}, nil
 }
 
-func (l *fakeLocal) Introduce(who ops.Caller, _ *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
+func (l *fakeLocal) Introduce(who resource.Caller, _ *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
 	return &argonv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: who.ID}}, nil
 }
 
@@ -152,7 +152,7 @@ func newFixture(t *testing.T) *fixture {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.parts = &ops.Parts{
+	w.env = &resource.Env{
 		ServerID: "A", Store: w.store, View: w.view, Ledgers: placement.NewLedgers(w.view), Images: images,
 		Members: fakeMembers{}, Volumes: &fakeVolumes{}, Consoles: fakeConsoles{}, Guests: &fakeGuests{}, Now: time.Now, Log: log,
 		Lost:          func() map[string]time.Time { return nil },
@@ -167,7 +167,7 @@ func newFixture(t *testing.T) *fixture {
 		w.addServer(name)
 	}
 	w.must(w.view.Sync(t.Context()))
-	w.local.parts = w.parts
+	w.local.env = w.env
 	w.serve(ForSocket(New(w.local, log).Handler()))
 	return w
 }
@@ -257,7 +257,7 @@ func reconcileVolume(v *argonv1.Volume) {
 	var all []uint32
 	for _, r := range v.GetReplicas() {
 		if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING {
-			r.State, r.Based = opstest.InSync, v.GetBase() != nil
+			r.State, r.Based = resourcetest.InSync, v.GetBase() != nil
 		}
 		all = append(all, r.GetId())
 	}
@@ -316,28 +316,28 @@ func (fakeMembers) CatalogLoad(context.Context) (*argonv1.CatalogUsage, error) {
 type fakeVolumes struct {
 	err    error
 	closed chan struct{}
-	facts  ops.ReplicaState
+	facts  resource.ReplicaState
 	// disks and snapshots hold the contents of volumes and snapshots, by ID.
 	disks     map[string]*fakeDisk
 	snapshots map[string]fakeView
 }
 
-func (f *fakeVolumes) Connect(_ context.Context, volumeID string) (ops.Connection, error) {
+func (f *fakeVolumes) Connect(_ context.Context, volumeID string) (resource.Connection, error) {
 	if f.err != nil {
 		return nil, f.err
 	}
 	return fakeConnection{f.closed, f.disks[volumeID]}, nil
 }
 
-func (f *fakeVolumes) Inspect(context.Context, *argonv1.Volume, *argonv1.Replica) (ops.ReplicaState, error) {
+func (f *fakeVolumes) Inspect(context.Context, *argonv1.Volume, *argonv1.Replica) (resource.ReplicaState, error) {
 	return f.facts, f.err
 }
 
-func (f *fakeVolumes) OpenExternalSnapshot(context.Context, *argonv1.Volume, *argonv1.Snapshot, *argonv1.Snapshot) (ops.ExternalSnapshotView, error) {
+func (f *fakeVolumes) OpenExternalSnapshot(context.Context, *argonv1.Volume, *argonv1.Snapshot, *argonv1.Snapshot) (resource.ExternalSnapshotView, error) {
 	return nil, errors.ErrUnsupported
 }
 
-func (f *fakeVolumes) OpenSnapshot(volumeID string, _, snapshotID uint32) (ops.SnapshotView, error) {
+func (f *fakeVolumes) OpenSnapshot(volumeID string, _, snapshotID uint32) (resource.SnapshotView, error) {
 	v, ok := f.snapshots[fmt.Sprint(volumeID, "/", snapshotID)]
 	if !ok {
 		return nil, os.ErrNotExist
@@ -462,7 +462,7 @@ func TestUnconfigured(t *testing.T) {
 	const substr = "[CREATE cluster] [JOIN cluster]"
 	_, err = call(t, w.machines.ListMachines, &argonv1.ListMachinesRequest{})
 	wantError(t, err, connect.CodeFailedPrecondition, substr)
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: ops.MiB})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: resource.MiB})
 	wantError(t, err, connect.CodeFailedPrecondition, substr)
 	stream := opened(w.images.ImportImage(t.Context()))
 	_ = stream.Send(&argonv1.ImportImageRequest{})
@@ -477,16 +477,16 @@ func TestUnconfigured(t *testing.T) {
 func TestVolumes(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	res, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * ops.MiB})
+	res, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * resource.MiB})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if v := res.GetVolume(); v.GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY || len(v.GetVolume().GetReplicas()) != 2 || len(res.GetWarnings()) > 0 {
 		t.Errorf("got %v", res)
 	}
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * ops.MiB})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * resource.MiB})
 	wantError(t, err, connect.CodeAlreadyExists, "data")
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", SizeBytes: 10 * ops.MiB, Replicas: 4})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", SizeBytes: 10 * resource.MiB, Replicas: 4})
 	wantError(t, err, connect.CodeInvalidArgument, "invalid replica count 4")
 	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", Image: "none"})
 	wantError(t, err, connect.CodeNotFound, "none")
@@ -501,7 +501,7 @@ func TestVolumes(t *testing.T) {
 	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "thin"})
 	w.must(err)
 
-	degraded, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "three", SizeBytes: ops.MiB, Replicas: 3})
+	degraded, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "three", SizeBytes: resource.MiB, Replicas: 3})
 	if err != nil || len(degraded.GetWarnings()) != 1 || degraded.GetVolume().GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED {
 		t.Errorf("with too few servers: %v, %v", degraded, err)
 	}
@@ -520,10 +520,10 @@ func TestVolumes(t *testing.T) {
 func TestConnect(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
 	w.must(err)
 	fake := &fakeVolumes{closed: make(chan struct{})}
-	w.parts.Volumes = fake
+	w.env.Volumes = fake
 	ctx, cancel := context.WithCancel(t.Context())
 	stream, err := w.volumes.ConnectVolume(ctx, &argonv1.ConnectVolumeRequest{Name: "data"})
 	w.must(err)
@@ -543,10 +543,10 @@ func TestConnect(t *testing.T) {
 func TestPromote(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
 	w.must(err)
-	fake := &fakeVolumes{facts: ops.ReplicaState{Incarnation: 9, Sealed: 41, Complete: true}}
-	w.parts.Volumes = fake
+	fake := &fakeVolumes{facts: resource.ReplicaState{Incarnation: 9, Sealed: 41, Complete: true}}
+	w.env.Volumes = fake
 	res, err := call(t, w.volumes.PromoteReplica, &argonv1.PromoteReplicaRequest{Volume: "data", Server: "b", AcceptLoss: true})
 	w.must(err)
 	v := res.GetVolume().GetVolume()
@@ -554,7 +554,7 @@ func TestPromote(t *testing.T) {
 		t.Errorf("epoch %d, attached %v", v.GetEpoch(), v.GetAttachment())
 	}
 	for _, r := range v.GetReplicas() {
-		if want := r.GetServerId() == "B"; (r.GetState() == opstest.InSync) != want || want && r.GetIncarnation() != 9 {
+		if want := r.GetServerId() == "B"; (r.GetState() == resourcetest.InSync) != want || want && r.GetIncarnation() != 9 {
 			t.Errorf("replica %v", r)
 		}
 	}
@@ -570,7 +570,7 @@ func TestPromote(t *testing.T) {
 // contains substr. A code of 0 expects no error.
 func wantError(t *testing.T, err error, code connect.Code, substr string) {
 	t.Helper()
-	if opErr := (*ops.Error)(nil); errors.As(err, &opErr) { // The error did not pass through a handler.
+	if opErr := (*resource.Error)(nil); errors.As(err, &opErr) { // The error did not pass through a handler.
 		err = toConnect(opErr)
 	}
 	if reason := client.DetailOf(err).GetReason(); code != 0 && errcode.FromReason(reason) != code {
@@ -588,8 +588,8 @@ func wantCode(t *testing.T, err error, code connect.Code, substr string) {
 		return
 	}
 	var coded *connect.Error
-	if !errors.As(err, &coded) || coded.Code() != code || !strings.Contains(opstest.Describe(coded), substr) {
-		t.Errorf("got %v, want %v with %q", opstest.Describe(err), code, substr)
+	if !errors.As(err, &coded) || coded.Code() != code || !strings.Contains(resourcetest.Describe(coded), substr) {
+		t.Errorf("got %v, want %v with %q", resourcetest.Describe(err), code, substr)
 		return
 	}
 	if strings.Contains(coded.Message(), "\n") {

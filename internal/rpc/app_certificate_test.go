@@ -8,7 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 func TestConfinedServerActsOnlyForItsInstances(t *testing.T) {
@@ -19,14 +19,14 @@ func TestConfinedServerActsOnlyForItsInstances(t *testing.T) {
 		}))
 	}
 	w.must(w.view.Sync(t.Context()))
-	w.parts.SignCertificate = func(copyID string, _ []byte) (credential.Signed, error) {
+	w.env.SignCertificate = func(copyID string, _ []byte) (credential.Signed, error) {
 		return credential.Signed{Certificate: []byte(copyID)}, nil
 	}
 	b := w.as(serverB)
 	for id, want := range map[string]connect.Code{"own": 0, "foreign": connect.CodePermissionDenied, "missing": connect.CodePermissionDenied, "MB": connect.CodeNotFound} {
 		_, err := call(t, b.apps.SignAppCertificate, &argonv1.SignAppCertificateRequest{MachineId: id})
 		wantError(t, err, want, "")
-		if account := apps.AccountOn(w.view.State(), id, "B"); (account != "") != (want == 0) {
+		if account := appplan.AccountOn(w.view.State(), id, "B"); (account != "") != (want == 0) {
 			t.Errorf("instance %s: a tunnel from server B gets NATS account %q", id, account)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -17,12 +17,12 @@ func TestAppDisk(t *testing.T) {
 	w := newFixture(t)
 	for name, format := range map[string]image.Format{"app-disk": image.AppDisk, "debian": image.QCOW2, "app": image.App} {
 		w.must(w.store.Images.Create(t.Context(), &argonv1.Image{
-			Meta: &argonv1.Meta{Id: name, Name: name}, SourceFormat: string(format), SizeBytes: ops.MiB,
+			Meta: &argonv1.Meta{Id: name, Name: name}, SourceFormat: string(format), SizeBytes: resource.MiB,
 			Copies: []*argonv1.ImageCopy{{ServerId: "GONE", Ready: true}},
 		}))
 	}
 	for says, spec := range map[string]*argonv1.MachineSpec{
-		"the app and its kernel need at least 128 MiB": {MemoryBytes: 64 * ops.MiB},
+		"the app and its kernel need at least 128 MiB": {MemoryBytes: 64 * resource.MiB},
 		"boots only with BIOS":                         {Firmware: argonv1.Firmware_FIRMWARE_UEFI},
 	} {
 		_, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "app-disk", Spec: spec})
@@ -51,16 +51,16 @@ func (p imagePeer) Images(string) (argonv1connect.ImageServiceClient, error) { r
 
 func TestImportOfARemoteAppRunsLocally(t *testing.T) {
 	w := newFixture(t)
-	app, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "app", Format: "raw"}, disk(ops.MiB))
+	app, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "app", Format: "raw"}, disk(resource.MiB))
 	w.must(err)
 	app.SourceFormat, app.Copies[0].ServerId = string(image.App), "B"
 	w.must(w.store.Images.Put(t.Context(), app))
-	there := *w.parts
+	there := *w.env
 	there.ServerID = "B"
-	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
-	b.serve(asServer(New(b.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "A", Serial: "1"}))
+	b := &fixture{t: t, local: &fakeLocal{env: &there}}
+	b.serve(asServer(New(b.local, w.env.Log).Handler(), resource.Caller{Kind: resource.Server, ID: "A", Serial: "1"}))
 	w.setPeers(imagePeer{images: b.images})
-	w.parts.Images, err = image.NewStore(image.Options{Dir: t.TempDir(), Log: w.parts.Log})
+	w.env.Images, err = image.NewStore(image.Options{Dir: t.TempDir(), Log: w.env.Log})
 	w.must(err)
 
 	got, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "new", Format: "raw", Url: "image://app"}, nil)

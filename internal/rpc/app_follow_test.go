@@ -9,13 +9,13 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
 // loggingInstances fakes instances that log the name of their server.
 type loggingInstances struct {
-	ops.Instances
+	resource.Instances
 	at string
 }
 
@@ -40,14 +40,14 @@ func (p appPeer) Apps(string) (argonv1connect.AppServiceClient, error) {
 // created later, and ends when the app is removed.
 func TestFollowInstanceLogs(t *testing.T) {
 	w := newFixture(t)
-	there := *w.parts
+	there := *w.env
 	there.ServerID, there.Instances = "B", loggingInstances{at: "b"}
-	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
+	b := &fixture{t: t, local: &fakeLocal{env: &there}}
 	b.serve(ForSocket(New(b.local, slog.New(slog.DiscardHandler)).Handler()))
-	w.parts.Instances = loggingInstances{at: "a"}
+	w.env.Instances = loggingInstances{at: "a"}
 	w.setPeers(appPeer{apps: b.apps})
-	g := &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 1}}
-	w.must(w.store.Apps.Create(t.Context(), g))
+	app := &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 1}}
+	w.must(w.store.Apps.Create(t.Context(), app))
 	instanceOn := func(id, server string, number uint32) *argonv1.Machine {
 		return &argonv1.Machine{
 			Meta: &argonv1.Meta{Id: id, Name: "web-" + id}, Kind: record.KindContainer, Spec: &argonv1.MachineSpec{},
@@ -76,8 +76,8 @@ func TestFollowInstanceLogs(t *testing.T) {
 	for m := range w.view.State().Machines.Values() {
 		w.must(w.store.Machines.Delete(t.Context(), m))
 	}
-	_, err = w.store.Apps.Update(t.Context(), "G", func(g *argonv1.App) error {
-		g.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED
+	_, err = w.store.Apps.Update(t.Context(), "G", func(app *argonv1.App) error {
+		app.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED
 		return nil
 	})
 	w.must(err)

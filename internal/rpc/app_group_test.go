@@ -35,8 +35,8 @@ func TestMessagingGroupNeedsConsent(t *testing.T) {
 		return err
 	}
 	finishUpdate := func() error {
-		_, err := w.store.Apps.Update(t.Context(), get("billing").GetMeta().GetId(), func(g *argonv1.App) error {
-			g.Updating, g.Unverified = false, false
+		_, err := w.store.Apps.Update(t.Context(), get("billing").GetMeta().GetId(), func(app *argonv1.App) error {
+			app.Updating, app.Unverified = false, false
 			return nil
 		})
 		return err

@@ -7,7 +7,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops/appops"
+	"github.com/argon-cluster/argon/internal/resource/apps"
 )
 
 func specWithCommand(command string) *argonv1.AppSpec {
@@ -17,15 +17,15 @@ func specWithCommand(command string) *argonv1.AppSpec {
 func TestRollbackSkipsFailedRevisions(t *testing.T) {
 	w := newFixture(t)
 	withKeys(w)
-	for _, failures := range []int{2, appops.KeptRevisions + 2} {
+	for _, failures := range []int{2, apps.KeptRevisions + 2} {
 		name := fmt.Sprint("db", failures)
 		created, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: name, Spec: specWithCommand("good")})
 		w.must(err)
 		for i := range failures {
 			_, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: name, Spec: specWithCommand(fmt.Sprint("bad", i))})
 			w.must(err)
-			_, err = w.store.Apps.Update(t.Context(), created.GetApp().GetApp().GetMeta().GetId(), func(g *argonv1.App) error {
-				g.UpdatePaused, g.Problem = true, "update paused: exit status 1"
+			_, err = w.store.Apps.Update(t.Context(), created.GetApp().GetApp().GetMeta().GetId(), func(app *argonv1.App) error {
+				app.UpdatePaused, app.Problem = true, "update paused: exit status 1"
 				return nil
 			})
 			w.must(err)
@@ -33,9 +33,9 @@ func TestRollbackSkipsFailedRevisions(t *testing.T) {
 		}
 		res, err := call(t, w.apps.RollBackApp, &argonv1.RollBackAppRequest{Name: name})
 		w.must(err)
-		g := res.GetApp().GetApp()
-		if got := g.GetSpec().GetTemplate().GetContainer().GetCommand()[0]; got != "good" || g.GetProblem() != "" || len(g.GetHistory()) > appops.KeptRevisions {
-			t.Errorf("after %d failed updates: command %q, problem %q, %d revisions kept", failures, got, g.GetProblem(), len(g.GetHistory()))
+		app := res.GetApp().GetApp()
+		if got := app.GetSpec().GetTemplate().GetContainer().GetCommand()[0]; got != "good" || app.GetProblem() != "" || len(app.GetHistory()) > apps.KeptRevisions {
+			t.Errorf("after %d failed updates: command %q, problem %q, %d revisions kept", failures, got, app.GetProblem(), len(app.GetHistory()))
 		}
 	}
 }
@@ -52,25 +52,25 @@ func TestPlacementChangeStartsUpdate(t *testing.T) {
 		change()
 		res, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "web", Spec: spec})
 		w.must(err)
-		if g := res.GetApp().GetApp(); int(g.GetRevision()) != i+2 || !g.GetUpdating() {
-			t.Errorf("change %d started no update: %v", i, g)
+		if app := res.GetApp().GetApp(); int(app.GetRevision()) != i+2 || !app.GetUpdating() {
+			t.Errorf("change %d started no update: %v", i, app)
 		}
 	}
 }
 
 func TestInstanceOnLostServerIsNotCounted(t *testing.T) {
 	w := newFixture(t)
-	g := &argonv1.App{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "web"}, Spec: specWithCommand("serve"), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}
+	app := &argonv1.App{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "web"}, Spec: specWithCommand("serve"), Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}
 	w.addRunningMachine("web-1", func(m *argonv1.Machine) {
-		m.Kind, m.InstanceOf = record.KindContainer, &argonv1.InstanceOf{AppId: g.GetMeta().GetId(), Number: 1}
+		m.Kind, m.InstanceOf = record.KindContainer, &argonv1.InstanceOf{AppId: app.GetMeta().GetId(), Number: 1}
 	})
 	w.must(w.view.Sync(t.Context()))
 	st := w.view.State().Clone()
-	if got := appops.AppView(st, g).GetHealthy(); got != 1 {
+	if got := apps.AppView(st, app).GetHealthy(); got != 1 {
 		t.Errorf("%d healthy instances, want 1", got)
 	}
 	st.Leases.Delete("A")
-	if got := appops.AppView(st, g).GetHealthy(); got != 0 {
+	if got := apps.AppView(st, app).GetHealthy(); got != 0 {
 		t.Errorf("%d healthy instances after the server's lease expired, want 0", got)
 	}
 }

@@ -20,14 +20,14 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
 
 func dbSpec() *argonv1.AppSpec {
 	return &argonv1.AppSpec{
 		Singleton: true, Instances: 1, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app"}},
-		Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 8 * ops.MiB}},
+		Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 8 * resource.MiB}},
 	}
 }
 
@@ -37,7 +37,7 @@ func fixtureWithApp(t *testing.T) (w *fixture, volumeID string) {
 	w = newFixture(t)
 	withKeys(w)
 	w.agents()
-	volume, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 8 * ops.MiB})
+	volume, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 8 * resource.MiB})
 	w.must(err)
 	volumeID = volume.GetVolume().GetVolume().GetMeta().GetId()
 	app, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "db", Spec: dbSpec()})
@@ -45,12 +45,12 @@ func fixtureWithApp(t *testing.T) (w *fixture, volumeID string) {
 	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "db"}, Kind: record.KindContainer,
 		InstanceOf: &argonv1.InstanceOf{AppId: app.GetApp().GetApp().GetMeta().GetId(), App: "db", Number: 1, Revision: 1},
-		Spec:       &argonv1.MachineSpec{MemoryBytes: 64 * ops.MiB, VolumeIds: []string{volumeID}, Container: &argonv1.Container{ImageId: "I"}},
+		Spec:       &argonv1.MachineSpec{MemoryBytes: 64 * resource.MiB, VolumeIds: []string{volumeID}, Container: &argonv1.Container{ImageId: "I"}},
 		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 		Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 1},
 		Status: &argonv1.MachineStatus{
 			State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: 1,
-			DiskSizes: []*argonv1.DiskSize{{VolumeId: volumeID, SizeBytes: 8 * ops.MiB}},
+			DiskSizes: []*argonv1.DiskSize{{VolumeId: volumeID, SizeBytes: 8 * resource.MiB}},
 		},
 	}))
 	return w, volumeID
@@ -61,7 +61,7 @@ func fixtureWithApp(t *testing.T) (w *fixture, volumeID string) {
 // ones.
 func TestMachineMethodsRejectInstances(t *testing.T) {
 	w, _ := fixtureWithApp(t)
-	server := httptest.NewUnstartedServer(ForSocket(New(w.local, w.parts.Log).Handler()))
+	server := httptest.NewUnstartedServer(ForSocket(New(w.local, w.env.Log).Handler()))
 	server.EnableHTTP2 = true
 	server.StartTLS()
 	defer server.Close()
@@ -93,9 +93,9 @@ func TestMachineMethodsRejectInstances(t *testing.T) {
 		cancel()
 		_ = stream.CloseResponse()
 	}
-	st, err := w.parts.CurrentState(t.Context())
+	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
-	if v, _ := ops.ByName(&st.Volumes, "data"); st.Machines.Len() != 1 || st.Checkpoints.Len() != 0 || v.GetNextSnapshotId() > 1 {
+	if v, _ := resource.ByName(&st.Volumes, "data"); st.Machines.Len() != 1 || st.Checkpoints.Len() != 0 || v.GetNextSnapshotId() > 1 {
 		t.Errorf("the rejected calls left %d machines, %d checkpoints and the volume %v", st.Machines.Len(), st.Checkpoints.Len(), v)
 	}
 }
@@ -119,7 +119,7 @@ func TestSetAppRejects(t *testing.T) {
 		"path \"/key:ro\" contains a colon": func(s *argonv1.AppSpec) {
 			s.Template.Container.Secrets = []*argonv1.SecretRef{{Name: "key", Path: "/key:ro"}}
 		},
-		"cannot shrink":                      func(s *argonv1.AppSpec) { s.Volumes[0].SizeBytes = 4 * ops.MiB },
+		"cannot shrink":                      func(s *argonv1.AppSpec) { s.Volumes[0].SizeBytes = 4 * resource.MiB },
 		"cannot be converted":                func(s *argonv1.AppSpec) { s.Volumes[0].Local = true },
 		"file system cannot be changed":      func(s *argonv1.AppSpec) { s.Volumes[0].FileSystem = "xfs" },
 		"[UPDATE volume]":                    func(s *argonv1.AppSpec) { s.Volumes[0].Storage = onlyOn("room", "1") },
@@ -131,7 +131,7 @@ func TestSetAppRejects(t *testing.T) {
 	} {
 		spec := dbSpec()
 		change(spec)
-		if _, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "db", Spec: spec}); err == nil || !strings.Contains(opstest.Describe(err), want) {
+		if _, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "db", Spec: spec}); err == nil || !strings.Contains(resourcetest.Describe(err), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
@@ -141,13 +141,13 @@ func TestSetAppRejects(t *testing.T) {
 func TestOnlineResizeResult(t *testing.T) {
 	w, id := fixtureWithApp(t)
 	for i, failure := range []string{"resize2fs: Permission denied", ""} {
-		size := uint64(i+2) * 8 * ops.MiB
+		size := uint64(i+2) * 8 * resource.MiB
 		result := make(chan error, 1)
 		go func() {
 			_, err := call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "data", SizeBytes: size})
 			result <- err
 		}()
-		_, err := w.parts.Await(t.Context(), func(st *catalog.State) bool { return st.Volumes.Get(id).GetSizeBytes() == size })
+		_, err := w.env.Await(t.Context(), func(st *catalog.State) bool { return st.Volumes.Get(id).GetSizeBytes() == size })
 		w.must(err)
 		_, err = w.store.Machines.Update(t.Context(), "M", func(m *argonv1.Machine) error {
 			m.Status.DiskSizes = []*argonv1.DiskSize{{VolumeId: id, SizeBytes: size, Error: failure}}

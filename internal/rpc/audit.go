@@ -20,10 +20,10 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/authn"
-	"github.com/argon-cluster/argon/internal/control/authz"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/accessops"
+	"github.com/argon-cluster/argon/internal/auth/authn"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/access"
 )
 
 // This file writes the audit log. Requests and error messages may contain secrets, so an audit
@@ -47,18 +47,18 @@ type auditedCall struct {
 
 // begin describes a call that is about to run.
 func (a *API) begin(ctx context.Context, procedure string, request any) auditedCall {
-	c, caller, p := auditedCall{procedure: procedure, request: request}, ops.CallerFrom(ctx), a.local.Parts()
-	if caller.Kind == ops.Admin {
+	c, caller, env := auditedCall{procedure: procedure, request: request}, resource.CallerFrom(ctx), a.local.Env()
+	if caller.Kind == resource.Admin {
 		c.credential = "admin socket"
 	}
-	if p == nil {
+	if env == nil {
 		return c
 	}
-	st := p.View.State()
-	switch c.user = ops.UserOf(st, caller).GetMeta().GetName(); caller.Kind {
-	case ops.Client, ops.Monitor:
+	st := env.View.State()
+	switch c.user = resource.UserOf(st, caller).GetMeta().GetName(); caller.Kind {
+	case resource.Client, resource.Monitor:
 		c.credential = "client " + caller.ID
-	case ops.Bearer:
+	case resource.Bearer:
 		c.credential = record.FormatEnum(st.Credentials.Get(caller.ID).GetType()) + " " + strings.ToLower(caller.ID)
 	}
 	return c
@@ -83,13 +83,13 @@ func (c auditedCall) result(ctx context.Context) (result argonv1.AuditResult, re
 	case c.err == nil, ctx.Err() != nil && permissionOf(c.procedure).GetVerb() == argonv1.Verb_VERB_CONNECT:
 		return argonv1.AuditResult_AUDIT_RESULT_SUCCEEDED, "" // Disconnecting is the normal end of a session.
 	}
-	code := ops.Classify(ctx, c.err)
-	if known, ok := errors.AsType[*ops.Error](c.err); ok {
+	code := resource.Classify(ctx, c.err)
+	if known, ok := errors.AsType[*resource.Error](c.err); ok {
 		code = known.Detail.GetReason()
 	}
 	switch code {
-	case ops.ReasonNotAllowed, ops.ReasonNoCertificate, ops.ReasonBadCredential,
-		ops.ReasonLoginFailed, ops.ReasonRateLimited:
+	case resource.ReasonNotAllowed, resource.ReasonNoCertificate, resource.ReasonBadCredential,
+		resource.ReasonLoginFailed, resource.ReasonRateLimited:
 		return argonv1.AuditResult_AUDIT_RESULT_DENIED, record.FormatEnum(code)
 	}
 	return argonv1.AuditResult_AUDIT_RESULT_FAILED, record.FormatEnum(code)
@@ -97,17 +97,17 @@ func (c auditedCall) result(ctx context.Context) (result argonv1.AuditResult, re
 
 // entry returns the audit entry of a call, or nil if the call is not recorded.
 func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID string) *argonv1.Event {
-	caller, perm := ops.CallerFrom(ctx), permissionOf(c.procedure)
+	caller, perm := resource.CallerFrom(ctx), permissionOf(c.procedure)
 	result, reason := c.result(ctx)
 	denied := result == argonv1.AuditResult_AUDIT_RESULT_DENIED
 	login, isLogin := c.request.(*argonv1.LoginRequest)
 	session, _ := c.response.(*argonv1.LoginResponse)
 	switch {
-	case perm == nil, caller.Kind == ops.Server, session.GetPending(), !denied && !audited(c.procedure):
+	case perm == nil, caller.Kind == resource.Server, session.GetPending(), !denied && !audited(c.procedure):
 		return nil
 	case isLogin: // An unknown user name is not recorded, because it is often a mistyped password.
 		c.user = cmp.Or(session.GetUser().GetUser(), catalog.Named(&st.Users, login.GetPassword().GetUser())).GetMeta().GetName()
-	case caller.Kind == ops.Anonymous && !denied:
+	case caller.Kind == resource.Anonymous && !denied:
 		return nil
 	}
 	if session.GetTotpRequired() {
@@ -118,11 +118,11 @@ func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID stri
 		Message: "requested by " + c.actor(st, caller, serverID),
 		Audit: &argonv1.AuditEntry{
 			User: c.user, Credential: c.credential, SourceAddress: caller.Address, Resource: perm.GetResource(),
-			Result: result, ErrorReason: reason, InProject: actsOnProject(perm) && caller.Kind != ops.Anonymous,
+			Result: result, ErrorReason: reason, InProject: actsOnProject(perm) && caller.Kind != resource.Anonymous,
 		},
 	}
 	if e.GetAudit().GetInProject() {
-		e.Project = ops.ProjectFrom(ctx)
+		e.Project = resource.ProjectFrom(ctx)
 	}
 	describeRequest(e, c.request)
 	if spec := accessSettings(c.request); spec != nil && c.err == nil {
@@ -135,12 +135,12 @@ func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID stri
 	return e
 }
 
-func (c auditedCall) actor(st *catalog.State, caller ops.Caller, serverID string) string {
+func (c auditedCall) actor(st *catalog.State, caller resource.Caller, serverID string) string {
 	switch {
 	case c.user != "":
 		return "user " + c.user
-	case caller.Kind == ops.Admin:
-		return ops.CallerName(st, serverID, caller)
+	case caller.Kind == resource.Admin:
+		return resource.CallerName(st, serverID, caller)
 	}
 	return cmp.Or(c.credential, "an unknown user")
 }
@@ -149,9 +149,9 @@ func describeRequest(e *argonv1.Event, request any) {
 	if m, ok := request.(proto.Message); ok {
 		e.SubjectName = subjectOf(m.ProtoReflect())
 	}
-	if req, ok := request.(accessops.RoleRequest); ok {
+	if req, ok := request.(access.RoleRequest); ok {
 		b := req.GetBinding()
-		if e.Audit.InProject = ops.CheckName(catalog.KindProject, b.GetProject()) == nil; e.Audit.InProject {
+		if e.Audit.InProject = resource.CheckName(catalog.KindProject, b.GetProject()) == nil; e.Audit.InProject {
 			e.Project = record.ProjectKey(b.GetProject())
 		}
 		e.Audit.Details = authz.Describe(b)
@@ -187,31 +187,31 @@ func describeSettings(spec proto.Message, request any) string {
 // audit records a call in the catalog and in the server's log. The log gets the entry even if the
 // catalog does not.
 func (a *API) audit(ctx context.Context, c auditedCall) {
-	p := a.local.Parts()
-	if p == nil || p.View.State() == nil {
+	env := a.local.Env()
+	if env == nil || env.View.State() == nil {
 		return
 	}
-	st := p.View.State()
-	e := c.entry(ctx, st, p.EntryServer(ctx))
+	st := env.View.State()
+	e := c.entry(ctx, st, env.EntryServer(ctx))
 	if e == nil {
 		return
 	}
-	ctx, cancel := p.View.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
+	ctx, cancel := env.View.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
 	// A compromised confined server could make enough calls to evict the older entries.
-	store := !record.Confined(st.Servers.Get(e.GetServerId())) && a.limiter.Take(p.Now(), auditBuckets(ctx, st, e.GetAudit())...) == 0
-	recorded := store && p.Store.Audit.Append(ctx, e) == nil
-	a.log.Info("audit", "call", e.GetReason(), "project", e.GetProject(), "name", e.GetSubjectName(), "by", c.actor(st, ops.CallerFrom(ctx), e.GetServerId()),
+	store := !record.Confined(st.Servers.Get(e.GetServerId())) && a.limiter.Take(env.Now(), auditBuckets(ctx, st, e.GetAudit())...) == 0
+	recorded := store && env.Store.Audit.Append(ctx, e) == nil
+	a.log.Info("audit", "call", e.GetReason(), "project", e.GetProject(), "name", e.GetSubjectName(), "by", c.actor(st, resource.CallerFrom(ctx), e.GetServerId()),
 		"from", e.GetAudit().GetSourceAddress(), "result", record.FormatEnum(e.GetAudit().GetResult()), "recorded", recorded)
 }
 
 // auditBuckets limits the entries about denied and failed calls, with which anybody could otherwise
 // evict the rest of the audit log. All anonymous callers share one bucket.
 func auditBuckets(ctx context.Context, st *catalog.State, e *argonv1.AuditEntry) []authn.Bucket {
-	if e.GetErrorReason() == "" || ops.IsClusterAdmin(ctx, st) {
+	if e.GetErrorReason() == "" || resource.IsClusterAdmin(ctx, st) {
 		return nil
 	}
-	key := "audit " + ops.UserOf(st, ops.CallerFrom(ctx)).GetMeta().GetId()
+	key := "audit " + resource.UserOf(st, resource.CallerFrom(ctx)).GetMeta().GetId()
 	return []authn.Bucket{{Key: key, Burst: 200, Interval: time.Minute}}
 }
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 )
 
 func TestRevokedCredentialIsAuditedAsInvalid(t *testing.T) {

@@ -14,15 +14,15 @@ import (
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
-	"github.com/argon-cluster/argon/internal/control/authn"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/auth/authn"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
 )
 
 // ForSocket attributes every call to the local administrator.
 func ForSocket(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		h.ServeHTTP(w, r.WithContext(ops.WithCaller(r.Context(), ops.Caller{Kind: ops.Admin})))
+		h.ServeHTTP(w, r.WithContext(resource.WithCaller(r.Context(), resource.Caller{Kind: resource.Admin})))
 	})
 }
 
@@ -37,9 +37,9 @@ const (
 // ForTLS attributes every call to the identity in the caller's client certificate, which the TLS
 // layer has verified against the cluster CA. A caller without a certificate is anonymous until the
 // API has verified the caller's token.
-func ForTLS(h http.Handler, identify func(tls.ConnectionState) (ops.Caller, error)) http.Handler {
+func ForTLS(h http.Handler, identify func(tls.ConnectionState) (resource.Caller, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var c ops.Caller
+		var c resource.Caller
 		if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
 			var err error
 			if c, err = identify(*r.TLS); err != nil {
@@ -54,7 +54,7 @@ func ForTLS(h http.Handler, identify func(tls.ConnectionState) (ops.Caller, erro
 		if c.By == nil {
 			c.Address, _, _ = net.SplitHostPort(r.RemoteAddr)
 		}
-		h.ServeHTTP(w, r.WithContext(ops.WithCaller(r.Context(), c)))
+		h.ServeHTTP(w, r.WithContext(resource.WithCaller(r.Context(), c)))
 	})
 }
 
@@ -63,7 +63,7 @@ func ForTLS(h http.Handler, identify func(tls.ConnectionState) (ops.Caller, erro
 // requests are limited in size and duration, and any other is rejected without being read.
 func (a *API) authenticated(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		ctx, c, token := r.Context(), ops.CallerFrom(r.Context()), bearerToken(r)
+		ctx, c, token := r.Context(), resource.CallerFrom(r.Context()), bearerToken(r)
 		var err error
 		switch {
 		case allowsAnonymous(r.URL.Path):
@@ -76,23 +76,23 @@ func (a *API) authenticated(h http.Handler) http.Handler {
 			} else {
 				a.audit(ctx, auditedCall{procedure: r.URL.Path, err: err})
 			}
-		case c.Kind == ops.Anonymous:
+		case c.Kind == resource.Anonymous:
 			err = errNoCertificate()
 		}
 		if err != nil {
 			a.refuseCall(w, r, err)
 			return
 		}
-		h.ServeHTTP(w, r.WithContext(ops.WithCaller(ctx, c)))
+		h.ServeHTTP(w, r.WithContext(resource.WithCaller(ctx, c)))
 	})
 }
 
 // identifyBearer returns the caller that a token proves.
-func (a *API) identifyBearer(ctx context.Context, address, token string) (c ops.Caller, err error) {
-	err = a.confirmDenial(ctx, func(p *ops.Parts, st *catalog.State) error {
+func (a *API) identifyBearer(ctx context.Context, address, token string) (c resource.Caller, err error) {
+	err = a.confirmDenial(ctx, func(env *resource.Env, st *catalog.State) error {
 		credential := authn.FindCredential(st, token)
-		c = ops.Caller{Kind: ops.Bearer, ID: credential.GetMeta().GetId(), Expires: credential.GetExpires().AsTime(), Address: address}
-		return checkCredential(st, c, p.Now())
+		c = resource.Caller{Kind: resource.Bearer, ID: credential.GetMeta().GetId(), Expires: credential.GetExpires().AsTime(), Address: address}
+		return checkCredential(st, c, env.Now())
 	})
 	return c, err
 }
@@ -106,11 +106,11 @@ func (a *API) inProject(h http.Handler) http.Handler {
 			name = r.URL.Query().Get("project")
 		}
 		if name != "" && takesProject(permissionOf(procedureAt(r.URL.Path))) {
-			if err := ops.CheckName(catalog.KindProject, name); err != nil {
+			if err := resource.CheckName(catalog.KindProject, name); err != nil {
 				a.refuseCall(w, r, err)
 				return
 			}
-			r = r.WithContext(ops.WithProject(r.Context(), name))
+			r = r.WithContext(resource.WithProject(r.Context(), name))
 		}
 		h.ServeHTTP(w, r)
 	})
@@ -118,7 +118,7 @@ func (a *API) inProject(h http.Handler) http.Handler {
 
 // allowsAnonymous reports whether path may be requested without a certificate.
 func allowsAnonymous(path string) bool {
-	return permissionOf(path).GetAudience() == argonv1.Audience_AUDIENCE_ANYONE || strings.HasPrefix(path, clusterops.InstallPath)
+	return permissionOf(path).GetAudience() == argonv1.Audience_AUDIENCE_ANYONE || strings.HasPrefix(path, clusters.InstallPath)
 }
 
 // refuse rejects a request without reading it, using the error format of its protocol.
@@ -130,14 +130,14 @@ func refuse(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	http.Error(w, err.Message(), webStatus(err.Code()))
 }
 
-func errNoCertificate() *ops.Error {
-	return ops.Errorf(ops.ReasonNoCertificate, "a login, an API token or a client certificate is required").
-		Suggest(ops.Remedy(ops.ActionLogIn, "session", ""))
+func errNoCertificate() *resource.Error {
+	return resource.Errorf(resource.ReasonNoCertificate, "a login, an API token or a client certificate is required").
+		Suggest(resource.Remedy(resource.ActionLogIn, "session", ""))
 }
 
 // stillKnown reports whether the calling server is still in the catalog, and its record has the
 // serial number of the certificate that the server presented.
-func stillKnown(st *catalog.State, c ops.Caller) bool {
+func stillKnown(st *catalog.State, c resource.Caller) bool {
 	s := st.Servers.Get(c.ID)
 	return s != nil && s.GetCertificateSerial() == c.Serial
 }

@@ -21,22 +21,22 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func TestAuthorize(t *testing.T) {
 	w := newFixture(t)
-	admin, nobody := ops.Caller{Kind: ops.Admin}, ops.Caller{}
+	admin, nobody := resource.Caller{Kind: resource.Admin}, resource.Caller{}
 	w.addClient("7", "alice")
 	w.addClient("8", "prometheus")
-	client := ops.Caller{Kind: ops.Client, ID: "alice", Serial: "7"}
-	server := ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}
-	monitor := ops.Caller{Kind: ops.Monitor, ID: "prometheus", Serial: "8"}
-	removed, replaced := ops.Caller{Kind: ops.Server, ID: "Z", Serial: "1"}, ops.Caller{Kind: ops.Server, ID: "B", Serial: "2"}
+	client := resource.Caller{Kind: resource.Client, ID: "alice", Serial: "7"}
+	server := resource.Caller{Kind: resource.Server, ID: "B", Serial: "1"}
+	monitor := resource.Caller{Kind: resource.Monitor, ID: "prometheus", Serial: "8"}
+	removed, replaced := resource.Caller{Kind: resource.Server, ID: "Z", Serial: "1"}, resource.Caller{Kind: resource.Server, ID: "B", Serial: "2"}
 	api := New(w.local, slog.New(slog.DiscardHandler))
 	for _, c := range []struct {
 		procedure string
-		caller    ops.Caller
+		caller    resource.Caller
 		want      connect.Code
 	}{
 		{argonv1connect.ClusterServiceInitProcedure, admin, 0},
@@ -74,7 +74,7 @@ func TestAuthorize(t *testing.T) {
 		{argonv1connect.ImageServiceFetchImageProcedure, client, connect.CodePermissionDenied},
 		{argonv1connect.ImageServiceFetchImageProcedure, nobody, connect.CodeUnauthenticated},
 	} {
-		ctx := ops.WithCaller(t.Context(), c.caller)
+		ctx := resource.WithCaller(t.Context(), c.caller)
 		wantError(t, api.authorize(ctx, c.procedure), c.want, "")
 	}
 }
@@ -84,10 +84,10 @@ func TestAuthorize(t *testing.T) {
 func TestIntroductionsNeedNoCatalog(t *testing.T) {
 	api := New(&fakeLocal{}, slog.New(slog.DiscardHandler))
 	for _, c := range []struct {
-		caller ops.Caller
+		caller resource.Caller
 		want   connect.Code
-	}{{ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}, 0}, {ops.Caller{Kind: ops.Client, ID: "alice"}, connect.CodePermissionDenied}} {
-		ctx := ops.WithCaller(t.Context(), c.caller)
+	}{{resource.Caller{Kind: resource.Server, ID: "B", Serial: "1"}, 0}, {resource.Caller{Kind: resource.Client, ID: "alice"}, connect.CodePermissionDenied}} {
+		ctx := resource.WithCaller(t.Context(), c.caller)
 		wantError(t, api.authorize(ctx, argonv1connect.ServerServiceIntroduceProcedure), c.want, "")
 	}
 }
@@ -95,8 +95,8 @@ func TestIntroductionsNeedNoCatalog(t *testing.T) {
 // A call from a server that has just joined is authorized even if the cached catalog view is stale.
 func TestNewServerMayCall(t *testing.T) {
 	w := newFixture(t)
-	late := *w.parts
-	late.View = catalog.NewView(w.store, w.parts.Log)
+	late := *w.env
+	late.View = catalog.NewView(w.store, w.env.Log)
 	follow := func() (end func()) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var following sync.WaitGroup
@@ -107,16 +107,16 @@ func TestNewServerMayCall(t *testing.T) {
 	w.must(late.View.Sync(t.Context()))
 	end()
 	w.addServer("c")
-	api := New(&fakeLocal{parts: &late}, w.parts.Log)
+	api := New(&fakeLocal{env: &late}, w.env.Log)
 	defer follow()()
-	ctx := ops.WithCaller(t.Context(), ops.Caller{Kind: ops.Server, ID: "C", Serial: "1"})
+	ctx := resource.WithCaller(t.Context(), resource.Caller{Kind: resource.Server, ID: "C", Serial: "1"})
 	wantError(t, api.authorize(ctx, argonv1connect.MachineServiceConsoleProcedure), 0, "")
 }
 
 // anonymousServer serves the API to callers without a certificate.
 func (w *fixture) anonymousServer() *httptest.Server {
-	s := httptest.NewUnstartedServer(ForTLS(New(w.local, slog.New(slog.DiscardHandler)).Handler(), func(tls.ConnectionState) (ops.Caller, error) {
-		return ops.Caller{}, errors.New("no certificate was sent")
+	s := httptest.NewUnstartedServer(ForTLS(New(w.local, slog.New(slog.DiscardHandler)).Handler(), func(tls.ConnectionState) (resource.Caller, error) {
+		return resource.Caller{}, errors.New("no certificate was sent")
 	}))
 	s.EnableHTTP2 = true
 	s.StartTLS()

@@ -16,10 +16,10 @@ import (
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/authz"
-	"github.com/argon-cluster/argon/internal/control/backupjob"
-	"github.com/argon-cluster/argon/internal/control/backups"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/controller/backupjob"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // backupSite runs real backup jobs on volumes without data, for an editor in the project shop.
@@ -28,13 +28,13 @@ type backupSite struct {
 	shop actor
 }
 
-type emptyVolumes struct{ ops.Volumes }
+type emptyVolumes struct{ resource.Volumes }
 
-func (emptyVolumes) OpenSnapshot(string, uint32, uint32) (ops.SnapshotView, error) {
+func (emptyVolumes) OpenSnapshot(string, uint32, uint32) (resource.SnapshotView, error) {
 	return emptySnapshot{}, nil
 }
 
-type emptySnapshot struct{ ops.SnapshotView }
+type emptySnapshot struct{ resource.SnapshotView }
 
 func (emptySnapshot) Changed(uint64, int64, int64, int64, []byte) error { return nil }
 func (emptySnapshot) Close() error                                      { return nil }
@@ -44,16 +44,16 @@ func newBackupSite(t *testing.T) backupSite {
 	w := newTenants(t)
 	w.root.ok("CreateBackupTarget", `{"name": "t", "spec": {"url": %q, "projects": ["shop"]}, "recoveryKey": %q}`,
 		t.TempDir(), repo.NewKey().Encode())
-	parts := *w.parts
-	parts.Volumes = emptyVolumes{}
+	env := *w.env
+	env.Volumes = emptyVolumes{}
 	var running sync.WaitGroup
-	running.Go(func() { _ = backupjob.Runner{Parts: &parts}.Run(t.Context()) })
+	running.Go(func() { _ = backupjob.Runner{Env: &env}.Run(t.Context()) })
 	t.Cleanup(running.Wait)
 	return backupSite{w, w.member("editor", authz.Editor, "shop")}
 }
 
 func (w backupSite) current(project string) *catalog.State {
-	st, err := w.parts.CurrentState(w.t.Context())
+	st, err := w.env.CurrentState(w.t.Context())
 	w.must(err)
 	return st.In(project)
 }
@@ -70,7 +70,7 @@ func (w backupSite) runJobs(failure string) {
 		j = proto.CloneOf(j)
 		j.State, j.ServerId = record.JobRunning, "A"
 		w.must(w.store.BackupJobs.Put(ctx, j))
-		st, err := w.parts.Await(ctx, func(st *catalog.State) bool { return !record.JobActive(st.BackupJobs.Get(id)) })
+		st, err := w.env.Await(ctx, func(st *catalog.State) bool { return !record.JobActive(st.BackupJobs.Get(id)) })
 		j = st.BackupJobs.Get(id)
 		failed := j.GetState() != record.JobSucceeded
 		if err != nil || failed != (failure != "") || !strings.Contains(j.GetResult(), failure) {
@@ -395,8 +395,8 @@ func TestDrillHasTheProjectsQuota(t *testing.T) {
 func TestFinishedJobsAreLimited(t *testing.T) {
 	w := newBackupSite(t)
 	w.addVolume("data")
-	for range backups.MaxTenantRecords {
-		j := backups.NewJob(&argonv1.BackupJob{Subject: &argonv1.BackupSubject{Project: "shop"}}, "", time.Now())
+	for range backupplan.MaxTenantRecords {
+		j := backupplan.NewJob(&argonv1.BackupJob{Subject: &argonv1.BackupSubject{Project: "shop"}}, "", time.Now())
 		j.State, j.Restricted = record.JobFailed, true
 		w.must(w.store.BackupJobs.Create(t.Context(), j))
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/backup/target"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 )
 
 // storeBackup writes an empty backup with the given manifest, and returns its ID.
@@ -38,7 +38,7 @@ func TestBackupAccess(t *testing.T) {
 	w, dir, key := newTenants(t), t.TempDir(), repo.NewKey()
 	tenant := w.member("tenant", authz.Admin, "shop")
 	w.root.ok("CreateBackupTarget", `{"name": "t", "spec": {"url": %q}, "recoveryKey": %q}`, dir, key.Encode())
-	st, err := w.parts.CurrentState(t.Context())
+	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
 	store := func(change func(*argonv1.Backup)) string {
 		b := &argonv1.Backup{

@@ -6,11 +6,11 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func sized(mebibytes uint64, moves argonv1.RebalancePolicy) func(*argonv1.Machine) {
-	return func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Spec.Rebalance = mebibytes*ops.MiB, moves }
+	return func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Spec.Rebalance = mebibytes*resource.MiB, moves }
 }
 
 func (w *fixture) showBalance(assumeRequested bool) *argonv1.ShowBalanceResponse {
@@ -45,7 +45,7 @@ func TestBalanceSkipsPinnedMachines(t *testing.T) {
 	}
 
 	since := time.Now()
-	w.parts.Lost = func() map[string]time.Time { return map[string]time.Time{"B": since} }
+	w.env.Lost = func() map[string]time.Time { return map[string]time.Time{"B": since} }
 	ran, err = call(t, w.cluster.RunBalance, &argonv1.RunBalanceRequest{})
 	if err != nil || len(ran.GetMoves()) != 1 || ran.GetMoves()[0].GetMachineName() != "free" || !strings.Contains(ran.GetBlockedReason(), "server b is lost") {
 		t.Errorf("RunBalance = %v, %v", ran, err)

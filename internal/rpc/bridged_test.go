@@ -7,7 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // A bridged network is available only on servers that have its bridge.
@@ -36,22 +36,22 @@ func TestBridgedNetworks(t *testing.T) {
 		want   argonv1.ErrorReason
 		says   string
 	}{
-		{"br0", ops.ReasonInUse, "network office"},
-		{"br7", ops.ReasonUnsuitable, "available devices: br0, br1"},
-		{"", ops.ReasonInvalid, "specify the bridge"},
+		{"br0", resource.ReasonInUse, "network office"},
+		{"br7", resource.ReasonUnsuitable, "available devices: br0, br1"},
+		{"", resource.ReasonInvalid, "specify the bridge"},
 	} {
 		if _, err := create("other", tc.bridge); reasonOf(err) != tc.want || !strings.Contains(err.Error(), tc.says) {
 			t.Errorf("bridge %q: %v, want %v", tc.bridge, err, tc.want)
 		}
 	}
-	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
-	if _, err := call(t, w.machines.CreateMachine, machineInNetworks("m", "office=192.0.2.7")); reasonOf(err) != ops.ReasonInvalid {
+	if _, err := call(t, w.machines.CreateMachine, machineInNetworks("m", "office=192.0.2.7")); reasonOf(err) != resource.ReasonInvalid {
 		t.Errorf("static address in a network without address management: %v", err)
 	}
 	published := machineInNetworks("m", "office")
 	published.Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}}
-	if _, err := call(t, w.machines.CreateMachine, published); reasonOf(err) != ops.ReasonInvalid {
+	if _, err := call(t, w.machines.CreateMachine, published); reasonOf(err) != resource.ReasonInvalid {
 		t.Errorf("creating a machine with a published port: %v", err)
 	}
 	for _, name := range []string{"m", "n"} { // Machines without addresses must not conflict.
@@ -60,7 +60,7 @@ func TestBridgedNetworks(t *testing.T) {
 	}
 	w.testManagedAddresses()
 	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Publish: published.GetSpec().GetPorts()})
-	if reasonOf(err) != ops.ReasonInvalid {
+	if reasonOf(err) != resource.ReasonInvalid {
 		t.Errorf("publishing a port on an existing machine: %v", err)
 	}
 }
@@ -92,24 +92,24 @@ func (w *fixture) testManagedAddresses() {
 		want                  argonv1.ErrorReason
 		says                  string
 	}{
-		{"", span, "", ops.ReasonInvalid, "requires a subnet"},
-		{subnet, "", "", ops.ReasonInvalid, "--range"},
-		{"fd00::/64", "fd00::10-fd00::20", "", ops.ReasonInvalid, "IPv4"},
-		{subnet, "192.0.2.100", "", ops.ReasonInvalid, "invalid address range"},
-		{subnet, "192.0.2.100-192.0.3.1", "", ops.ReasonInvalid, "192.0.3.1 is not in"},
-		{subnet, "192.0.2.100-192.0.2.255", "", ops.ReasonInvalid, "192.0.2.255 is the network or broadcast address"},
-		{subnet, "192.0.2.10-192.0.2.20", "", ops.ReasonInUse, "which is in the range"},
-		{subnet, span, "192.0.3.1", ops.ReasonInvalid, "192.0.3.1 is not in"},
-		{subnet, span, "192.0.2.100", ops.ReasonInvalid, "gateway address 192.0.2.100 is in the range"},
-		{subnet, span, "router", ops.ReasonInvalid, "not an IP address"},
-		{"10.7.3.0/24", "10.7.3.4-10.7.3.9", "", ops.ReasonInUse, "of network shop"},
+		{"", span, "", resource.ReasonInvalid, "requires a subnet"},
+		{subnet, "", "", resource.ReasonInvalid, "--range"},
+		{"fd00::/64", "fd00::10-fd00::20", "", resource.ReasonInvalid, "IPv4"},
+		{subnet, "192.0.2.100", "", resource.ReasonInvalid, "invalid address range"},
+		{subnet, "192.0.2.100-192.0.3.1", "", resource.ReasonInvalid, "192.0.3.1 is not in"},
+		{subnet, "192.0.2.100-192.0.2.255", "", resource.ReasonInvalid, "192.0.2.255 is the network or broadcast address"},
+		{subnet, "192.0.2.10-192.0.2.20", "", resource.ReasonInUse, "which is in the range"},
+		{subnet, span, "192.0.3.1", resource.ReasonInvalid, "192.0.3.1 is not in"},
+		{subnet, span, "192.0.2.100", resource.ReasonInvalid, "gateway address 192.0.2.100 is in the range"},
+		{subnet, span, "router", resource.ReasonInvalid, "not an IP address"},
+		{"10.7.3.0/24", "10.7.3.4-10.7.3.9", "", resource.ReasonInUse, "of network shop"},
 		{subnet, span, "192.0.2.1", 0, ""},
 	} {
 		if err := create(tc.subnet, tc.span, tc.gateway); reasonOf(err) != tc.want || err != nil && !strings.Contains(err.Error(), tc.says) {
 			w.t.Errorf("%s, %s, %s: %v, want %v", tc.subnet, tc.span, tc.gateway, err, tc.want)
 		}
 	}
-	if _, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "more", Spec: overlay("192.0.0.0/16")}); reasonOf(err) != ops.ReasonInUse {
+	if _, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "more", Spec: overlay("192.0.0.0/16")}); reasonOf(err) != resource.ReasonInUse {
 		w.t.Errorf("overlay that overlaps the bridged network: %v", err)
 	}
 	for i, tc := range []struct {
@@ -118,13 +118,13 @@ func (w *fixture) testManagedAddresses() {
 	}{
 		{"", 0},
 		{"=192.0.2.20", 0},
-		{"=192.0.2.20", ops.ReasonInUse},
-		{"=192.0.2.12", ops.ReasonInvalid},
-		{"=192.0.2.1", ops.ReasonInvalid},
-		{"=192.0.3.4", ops.ReasonInvalid},
-		{"=192.0.2.255", ops.ReasonInvalid},
+		{"=192.0.2.20", resource.ReasonInUse},
+		{"=192.0.2.12", resource.ReasonInvalid},
+		{"=192.0.2.1", resource.ReasonInvalid},
+		{"=192.0.3.4", resource.ReasonInvalid},
+		{"=192.0.2.255", resource.ReasonInvalid},
 		{"", 0},
-		{"", ops.ReasonTooMany},
+		{"", resource.ReasonTooMany},
 	} {
 		res, err := call(w.t, w.machines.CreateMachine, machineInNetworks(fmt.Sprint("lab", i), "lab"+tc.address))
 		if reasonOf(err) != tc.want {
@@ -161,13 +161,13 @@ func TestNICs(t *testing.T) {
 			t.Errorf("%v: %v, want %v", lan, err, want)
 		}
 	}
-	refused(&argonv1.Bridged{Bridge: "eth0"}, ops.ReasonUnsuitable, "is a NIC")
-	refused(&argonv1.Bridged{Bridge: "eth7", Nic: true}, ops.ReasonUnsuitable, "available devices: eth0")
-	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, ops.ReasonUnsuitable, "module 8021q")
+	refused(&argonv1.Bridged{Bridge: "eth0"}, resource.ReasonUnsuitable, "is a NIC")
+	refused(&argonv1.Bridged{Bridge: "eth7", Nic: true}, resource.ReasonUnsuitable, "available devices: eth0")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, resource.ReasonUnsuitable, "module 8021q")
 	for says, peer := range map[string]*argonv1.BgpPeer{
 		"not a valid unicast IP address": {Address: "router", As: 64512, OwnAs: 64512}, "specify the AS numbers": {Address: "192.0.2.1", As: 64512},
 	} {
-		refused(&argonv1.Bridged{Bridge: "eth0", Nic: true, BgpPeer: peer}, ops.ReasonInvalid, says)
+		refused(&argonv1.Bridged{Bridge: "eth0", Nic: true, BgpPeer: peer}, resource.ReasonInvalid, says)
 	}
 	office, err := create("office", &argonv1.Bridged{Bridge: "eth0", Nic: true})
 	if w.must(err); strings.Join(office.GetUnavailableServers(), " ") != "a b" || strings.Join(office.GetProblems(), " ") != "b: cut off" {
@@ -179,7 +179,7 @@ func TestNICs(t *testing.T) {
 	if w.must(err); strings.Join(phones.GetUnavailableServers(), " ") != "b" || !strings.Contains(strings.Join(phones.GetProblems(), " "), "b: its kernel does not support VLANs") {
 		t.Errorf("VLAN that server b does not support: %v", phones)
 	}
-	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, ops.ReasonInUse, "network phones")
-	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 4095}, ops.ReasonInvalid, "1 to 4094")
-	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 21, Nic: true}, ops.ReasonInvalid, "gets its own bridge")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, resource.ReasonInUse, "network phones")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 4095}, resource.ReasonInvalid, "1 to 4094")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 21, Nic: true}, resource.ReasonInvalid, "gets its own bridge")
 }

@@ -8,9 +8,9 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/authops"
-	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/logins"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
 	"github.com/argon-cluster/argon/internal/rpc/console"
 )
 
@@ -48,7 +48,7 @@ func setSessionCookie(header http.Header, value string, expires time.Time) {
 func (a *API) forBrowsers(api http.Handler) http.Handler {
 	files := console.Handler()
 	return http.NewCrossOriginProtection().Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if ops.CallerFrom(r.Context()).Server() == nil {
+		if resource.CallerFrom(r.Context()).Server() == nil {
 			setSecurityHeaders(w.Header())
 		}
 		switch {
@@ -75,21 +75,21 @@ func setSecurityHeaders(h http.Header) {
 func isPage(r *http.Request) bool {
 	under := func(prefix string) bool { return strings.HasPrefix(r.URL.Path, prefix) }
 	return (r.Method == http.MethodGet || r.Method == http.MethodHead) &&
-		!slices.ContainsFunc([]string{apiPrefix, metricsPath, vncPath, clusterops.InstallPath, "/debug/"}, under)
+		!slices.ContainsFunc([]string{apiPrefix, metricsPath, vncPath, clusters.InstallPath, "/debug/"}, under)
 }
 
 // redirectToVoter sends the browser to a voter if this server is confined, and reports whether it
 // did. A confined server is not trusted with passwords.
 func (a *API) redirectToVoter(w http.ResponseWriter, r *http.Request) bool {
-	p := a.local.Parts()
-	if p == nil {
+	env := a.local.Env()
+	if env == nil {
 		return false
 	}
-	st := p.View.State()
-	voters := peer.VotersFor(st, p.View.SourceID())
-	if !record.Confined(st.Servers.Get(p.ServerID)) || len(voters) == 0 {
+	st := env.View.State()
+	voters := peer.VotersFor(st, env.View.SourceID())
+	if !record.Confined(st.Servers.Get(env.ServerID)) || len(voters) == 0 {
 		return false
 	}
-	http.Redirect(w, r, authops.ConsoleURL(st, voters[0])+"/", http.StatusTemporaryRedirect)
+	http.Redirect(w, r, logins.ConsoleURL(st, voters[0])+"/", http.StatusTemporaryRedirect)
 	return true
 }

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // TestSetNetwork checks that a change to a bridged network cannot exclude or conflict with
@@ -43,22 +43,22 @@ func TestSetNetwork(t *testing.T) {
 		want          argonv1.ErrorReason
 		says          string
 	}{
-		{"range excludes a machine's address", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.2.104"}, "bridged.range", ops.ReasonInUse, "machine high has address 192.0.2.105"},
-		{"range includes a floating IP", "lab", &argonv1.Bridged{Range: "192.0.2.50-192.0.2.110"}, "bridged.range", ops.ReasonInUse, "floating-ip near has 192.0.2.50"},
-		{"range outside the subnet", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.3.110"}, "bridged.range", ops.ReasonInvalid, "192.0.3.110 is not in"},
-		{"no range", "lab", nil, "bridged.range", ops.ReasonInvalid, "addresses that are free"},
-		{"gateway outside the subnet", "lab", &argonv1.Bridged{Gateway: "192.0.3.1"}, "bridged.gateway", ops.ReasonInvalid, "192.0.3.1 is not in"},
-		{"gateway is a machine's address", "lab", &argonv1.Bridged{Gateway: "192.0.2.20"}, "bridged.gateway", ops.ReasonInUse, "machine low has 192.0.2.20"},
-		{"gateway is a floating IP", "lab", &argonv1.Bridged{Gateway: "192.0.2.50"}, "bridged.gateway", ops.ReasonInUse, "floating-ip near has address 192.0.2.50"},
-		{"remove a BGP peer that a floating IP needs", "lab", nil, "bridged.bgp_peer", ops.ReasonInUse, "floating-ip far"},
-		{"no AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1"}}, "bridged.bgp_peer", ops.ReasonInvalid, "specify the AS numbers"},
-		{"change the bridge", "lab", &argonv1.Bridged{Bridge: "br0"}, "bridged.bridge", ops.ReasonInvalid, "cannot be changed"},
-		{"not a bridged network", "shop", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", ops.ReasonInvalid, "--bridge"},
-		{"externally managed addresses", "office", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", ops.ReasonInvalid, "from outside the cluster"},
-		{"unknown network", "none", nil, "bridged.gateway", ops.ReasonNotFound, "none"},
+		{"range excludes a machine's address", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.2.104"}, "bridged.range", resource.ReasonInUse, "machine high has address 192.0.2.105"},
+		{"range includes a floating IP", "lab", &argonv1.Bridged{Range: "192.0.2.50-192.0.2.110"}, "bridged.range", resource.ReasonInUse, "floating-ip near has 192.0.2.50"},
+		{"range outside the subnet", "lab", &argonv1.Bridged{Range: "192.0.2.100-192.0.3.110"}, "bridged.range", resource.ReasonInvalid, "192.0.3.110 is not in"},
+		{"no range", "lab", nil, "bridged.range", resource.ReasonInvalid, "addresses that are free"},
+		{"gateway outside the subnet", "lab", &argonv1.Bridged{Gateway: "192.0.3.1"}, "bridged.gateway", resource.ReasonInvalid, "192.0.3.1 is not in"},
+		{"gateway is a machine's address", "lab", &argonv1.Bridged{Gateway: "192.0.2.20"}, "bridged.gateway", resource.ReasonInUse, "machine low has 192.0.2.20"},
+		{"gateway is a floating IP", "lab", &argonv1.Bridged{Gateway: "192.0.2.50"}, "bridged.gateway", resource.ReasonInUse, "floating-ip near has address 192.0.2.50"},
+		{"remove a BGP peer that a floating IP needs", "lab", nil, "bridged.bgp_peer", resource.ReasonInUse, "floating-ip far"},
+		{"no AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1"}}, "bridged.bgp_peer", resource.ReasonInvalid, "specify the AS numbers"},
+		{"change the bridge", "lab", &argonv1.Bridged{Bridge: "br0"}, "bridged.bridge", resource.ReasonInvalid, "cannot be changed"},
+		{"not a bridged network", "shop", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", resource.ReasonInvalid, "--bridge"},
+		{"externally managed addresses", "office", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", resource.ReasonInvalid, "from outside the cluster"},
+		{"unknown network", "none", nil, "bridged.gateway", resource.ReasonNotFound, "none"},
 		{"extend the range", "lab", &argonv1.Bridged{Range: "192.0.2.90-192.0.2.120"}, "bridged.range", 0, ""},
-		{"password too long", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Password: strings.Repeat("x", 81)}}, "bridged.bgp_peer.password", ops.ReasonInvalid, "80 bytes"},
-		{"too many hops", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Hops: 256}}, "bridged.bgp_peer.hops", ops.ReasonInvalid, "255 hops"},
+		{"password too long", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Password: strings.Repeat("x", 81)}}, "bridged.bgp_peer.password", resource.ReasonInvalid, "80 bytes"},
+		{"too many hops", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Hops: 256}}, "bridged.bgp_peer.hops", resource.ReasonInvalid, "255 hops"},
 		{"change the peer address", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "2001:db8::1"}}, "bridged.bgp_peer.address", 0, ""},
 		{"change the AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{As: 64513}}, "bridged.bgp_peer.as", 0, ""},
 		{"no gateway", "lab", nil, "bridged.gateway", 0, ""},
@@ -86,7 +86,7 @@ func TestRenameNetwork(t *testing.T) {
 		_, err := call(t, w.networks.SetNetwork, &argonv1.SetNetworkRequest{Name: from, NewName: to})
 		return err
 	}
-	for to, want := range map[string]argonv1.ErrorReason{"office": ops.ReasonExists, "user": ops.ReasonInvalid, "a b": ops.ReasonInvalid} {
+	for to, want := range map[string]argonv1.ErrorReason{"office": resource.ReasonExists, "user": resource.ReasonInvalid, "a b": resource.ReasonInvalid} {
 		if err := rename("shop", to); reasonOf(err) != want {
 			t.Errorf("rename to %s: %v, want %v", to, err, want)
 		}
@@ -97,7 +97,7 @@ func TestRenameNetwork(t *testing.T) {
 	if err != nil || len(res.GetMembers()) != 1 {
 		t.Errorf("members after rename: %v, %v", res.GetMembers(), err)
 	}
-	if err := rename("shop", "other"); reasonOf(err) != ops.ReasonNotFound {
+	if err := rename("shop", "other"); reasonOf(err) != resource.ReasonNotFound {
 		t.Errorf("rename by the old name: %v", err)
 	}
 	_, err = call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "shop"})

@@ -12,8 +12,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
 // withRunning returns a fixture in which the machine "web" runs on server "a" with two disks. The
@@ -22,7 +22,7 @@ import (
 func withRunning(t *testing.T) *fixture {
 	t.Helper()
 	w := withVolume(t, "root")
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root", "data"}, MemoryBytes: 1 << 30}})
 	w.must(err)
@@ -67,7 +67,7 @@ func (w *fixture) completeCheckpoints() {
 			changed := w.view.Changed()
 			st := w.view.State()
 			for id, c := range st.Checkpoints.All() {
-				if c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED && volumeops.ReplicasSettled(st, st.Volumes.Get(c.GetMemoryVolumeId())) {
+				if c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED && volumes.ReplicasSettled(st, st.Volumes.Get(c.GetMemoryVolumeId())) {
 					w.completeCheckpoint(ctx, st, id)
 				}
 			}
@@ -145,13 +145,13 @@ func (w *fixture) allRecords() []proto.Message {
 	w.must(w.view.Sync(w.t.Context()))
 	st := w.view.State()
 	var all []proto.Message
-	for _, m := range ops.SortedRecords(&st.Machines) {
+	for _, m := range resource.SortedRecords(&st.Machines) {
 		all = append(all, m)
 	}
-	for _, v := range ops.SortedRecords(&st.Volumes) {
+	for _, v := range resource.SortedRecords(&st.Volumes) {
 		all = append(all, v)
 	}
-	for _, c := range ops.SortedRecords(&st.Checkpoints) {
+	for _, c := range resource.SortedRecords(&st.Checkpoints) {
 		all = append(all, c)
 	}
 	return all

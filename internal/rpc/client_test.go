@@ -10,18 +10,18 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
 )
 
 // asClient returns clients whose calls are made with the given certificate.
 func (w *fixture) asClient(serial, name string) *fixture {
 	w.t.Helper()
 	remote := &fixture{t: w.t, local: w.local}
-	h := New(w.local, w.parts.Log).Handler()
+	h := New(w.local, w.env.Log).Handler()
 	remote.serve(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		c := ops.Caller{Kind: ops.Client, ID: name, Serial: serial, Expires: time.Now().Add(time.Hour)}
-		h.ServeHTTP(rw, r.WithContext(ops.WithCaller(r.Context(), c)))
+		c := resource.Caller{Kind: resource.Client, ID: name, Serial: serial, Expires: time.Now().Add(time.Hour)}
+		h.ServeHTTP(rw, r.WithContext(resource.WithCaller(r.Context(), c)))
 	}))
 	return remote
 }
@@ -107,7 +107,7 @@ func TestCertificateWarnings(t *testing.T) {
 		w.must(err)
 	}
 	w.must(w.view.Sync(t.Context()))
-	if got := clusterops.CertificateWarnings(w.view.State(), now); len(got) != 1 {
+	if got := clusters.CertificateWarnings(w.view.State(), now); len(got) != 1 {
 		t.Errorf("got %q", got)
 	}
 }

@@ -8,26 +8,26 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/image/seed"
 )
 
 func TestCloudInit(t *testing.T) {
 	w := newFixture(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	boot := &argonv1.CloudInit{Revision: 77, User: "alice", PasswordHash: "$6$a$b", UserData: []byte("#!/bin/sh\n"), NetworkConfig: []byte("version: 2\n")}
-	res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{CloudInit: boot, Firmware: argonv1.Firmware_FIRMWARE_UEFI, Networks: networkops.BlankInterfaces(2)}})
+	res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{CloudInit: boot, Firmware: argonv1.Firmware_FIRMWARE_UEFI, Networks: networks.BlankInterfaces(2)}})
 	w.must(err)
 	record := func() *argonv1.Machine {
 		t.Helper()
-		st, err := w.parts.CurrentState(t.Context())
+		st, err := w.env.CurrentState(t.Context())
 		w.must(err)
-		m, _ := ops.ByName(&st.Machines, "web")
+		m, _ := resource.ByName(&st.Machines, "web")
 		return m
 	}
-	m, err := w.parts.Store.WithCloudInit(t.Context(), record())
+	m, err := w.env.Store.WithCloudInit(t.Context(), record())
 	w.must(err)
 	if b := m.GetSpec().GetCloudInit(); b.GetRevision() != 1 || b.GetPasswordHash() != "$6$a$b" || !bytes.Equal(b.GetUserData(), boot.GetUserData()) {
 		t.Errorf("unexpected stored cloud-init: %v", b)
@@ -69,10 +69,10 @@ func TestCloudInit(t *testing.T) {
 // disks.
 func TestSeveralDisks(t *testing.T) {
 	w := newFixture(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	w.agents()
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
 	w.must(err)
 	res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}})
 	w.must(err)
@@ -84,7 +84,7 @@ func TestSeveralDisks(t *testing.T) {
 // A machine can be created with explicit MAC addresses, but not with another machine's.
 func TestMACAddresses(t *testing.T) {
 	w := newFixture(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	create := func(name string, macs ...string) ([]*argonv1.NetworkInterface, error) {
 		res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: name, Image: "debian", Spec: &argonv1.MachineSpec{Networks: nics(macs...)}})
@@ -108,17 +108,17 @@ func TestMACAddresses(t *testing.T) {
 		_, err := create("b", c.macs...)
 		wantError(t, err, c.code, c.says)
 	}
-	st, err := w.parts.CurrentState(t.Context())
+	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
 	of := nics("00:50:56:aa:bb:cc", "00:50:56:00:00:01")
-	warnings := networkops.ClearDuplicateMACs(st, of)
+	warnings := networks.ClearDuplicateMACs(st, of)
 	if of[0].GetMac() != "" || of[1].GetMac() != "00:50:56:00:00:01" || len(warnings) != 1 {
 		t.Errorf("after ClearDuplicateMACs: %v, warnings %q", of, warnings)
 	}
 }
 
 func nics(macs ...string) []*argonv1.NetworkInterface {
-	list := networkops.BlankInterfaces(len(macs))
+	list := networks.BlankInterfaces(len(macs))
 	for i, mac := range macs {
 		list[i].Mac = mac
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // This file restricts each confined server to the objects that are assigned to it
@@ -21,7 +21,7 @@ import (
 
 // checkServer returns an error unless the server that makes or forwards a call is permitted to do
 // so.
-func checkServer(st *catalog.State, c ops.Caller, perm *argonv1.Permission) error {
+func checkServer(st *catalog.State, c resource.Caller, perm *argonv1.Permission) error {
 	from := c.Server()
 	if !stillKnown(st, *from) {
 		return errRemovedServer(from.ID)
@@ -36,17 +36,17 @@ func checkServer(st *catalog.State, c ops.Caller, perm *argonv1.Permission) erro
 	if allowed && (c.By == nil || perm.GetVerb() == argonv1.Verb_VERB_READ) {
 		return nil
 	}
-	return ops.Errorf(ops.ReasonNotAllowed, "server %s never votes, so it can only show its own machines and volumes: run the command on %s", s.GetMeta().GetName(), ops.VoterNames(st))
+	return resource.Errorf(resource.ReasonNotAllowed, "server %s never votes, so it can only show its own machines and volumes: run the command on %s", s.GetMeta().GetName(), resource.VoterNames(st))
 }
 
 func errRemovedServer(id string) error {
-	return ops.Errorf(ops.ReasonNotAllowed, "%s is not part of this cluster any more", ops.Resource{Kind: "server", Name: id})
+	return resource.Errorf(resource.ReasonNotAllowed, "%s is not part of this cluster any more", resource.Object{Kind: "server", Name: id})
 }
 
 // objectOf returns the object that a request refers to. The RPC's permission declares which request
 // field holds the object's name.
-func objectOf(perm *argonv1.Permission, request any) ops.ObjectRef {
-	ref := ops.ObjectRef{Kind: perm.GetResource(), IsName: perm.GetNameField() != ""}
+func objectOf(perm *argonv1.Permission, request any) resource.ObjectRef {
+	ref := resource.ObjectRef{Kind: perm.GetResource(), IsName: perm.GetNameField() != ""}
 	if m, ok := request.(proto.Message); ok {
 		fields := m.ProtoReflect().Descriptor().Fields()
 		if f := fields.ByName(protoreflect.Name(perm.GetNameField() + perm.GetIdField())); f != nil {
@@ -60,29 +60,29 @@ func objectOf(perm *argonv1.Permission, request any) ops.ObjectRef {
 // The error is the same whether or not the object exists.
 func (a *API) authorizeObject(ctx context.Context, procedure string, request any) error {
 	perm := permissionOf(procedure)
-	if perm.GetConfined() != argonv1.ConfinedAccess_CONFINED_ACCESS_ASSIGNED || ops.CallerFrom(ctx).Server() == nil {
+	if perm.GetConfined() != argonv1.ConfinedAccess_CONFINED_ACCESS_ASSIGNED || resource.CallerFrom(ctx).Server() == nil {
 		return nil
 	}
-	p, err := a.parts()
+	env, err := a.env()
 	if err != nil {
 		return err
 	}
 	ref := objectOf(perm, request)
-	if ops.CallerScope(ctx, p.CachedState(ctx)).Has(ref) {
+	if resource.CallerScope(ctx, env.CachedState(ctx)).Has(ref) {
 		return nil
 	}
-	st, err := p.CurrentState(ctx) // the assignment may be newer than the view
+	st, err := env.CurrentState(ctx) // the assignment may be newer than the view
 	if err != nil {
 		return err
 	}
-	s := ops.CallerScope(ctx, st)
+	s := resource.CallerScope(ctx, st)
 	switch {
 	case s.Has(ref):
 		return nil
 	case st.ScopeServerID != "" && procedure == argonv1connect.ImageServiceFetchImageProcedure:
 		// This server holds only part of the catalog, and that part does not include the calling
 		// server's containers. Ask a voter, which holds the whole catalog.
-		voter := argonv1connect.NewImageServiceClient(&http.Client{Transport: anyVoter{p.View, a.local.Peers()}}, "https://voter")
+		voter := argonv1connect.NewImageServiceClient(&http.Client{Transport: anyVoter{env.View, a.local.Peers()}}, "https://voter")
 		_, err := voter.CheckImageAccess(ctx, &argonv1.CheckImageAccessRequest{Id: ref.Key, ServerId: s.ConfinedTo})
 		return err
 	}

@@ -20,20 +20,20 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 var (
-	serverB = ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}
+	serverB = resource.Caller{Kind: resource.Server, ID: "B", Serial: "1"}
 	// adminViaB is the caller identity that server B reports when it forwards a call from its admin
 	// socket.
-	adminViaB = ops.Caller{Kind: ops.Admin, By: &serverB}
+	adminViaB = resource.Caller{Kind: resource.Admin, By: &serverB}
 )
 
 // as returns clients whose calls come from c.
-func (w *fixture) as(c ops.Caller) *fixture {
+func (w *fixture) as(c resource.Caller) *fixture {
 	other := &fixture{t: w.t}
-	other.serve(asServer(New(w.local, w.parts.Log).Handler(), c))
+	other.serve(asServer(New(w.local, w.env.Log).Handler(), c))
 	return other
 }
 
@@ -72,7 +72,7 @@ func confinedFixture(t *testing.T) *fixture {
 // deliberate change here as well.
 func TestConfinedServerProcedures(t *testing.T) {
 	w := confinedFixture(t)
-	api := New(w.local, w.parts.Log)
+	api := New(w.local, w.env.Log)
 	allowed := []string{"Admit", "RenewCertificate", "Status", "ListServers", "GetServer", "ListMachines", "GetMachine", "ListVolumes", "GetVolume"}
 	denied := []string{"FetchSecretKey", "CheckXenBoot", "GetNicCounters", "GetHostResources"}
 	all := procedures()
@@ -80,14 +80,14 @@ func TestConfinedServerProcedures(t *testing.T) {
 	for procedure := range all {
 		name := path.Base(procedure)
 		wantForwarded := slices.Contains(allowed, name)
-		if err := api.authorize(ops.WithCaller(t.Context(), adminViaB), procedure); (err == nil) != wantForwarded {
+		if err := api.authorize(resource.WithCaller(t.Context(), adminViaB), procedure); (err == nil) != wantForwarded {
 			t.Errorf("%s forwarded by a confined server: error %v, want allowed = %v", name, err, wantForwarded)
 		}
 		if permissionOf(procedure).GetAudience() == argonv1.Audience_AUDIENCE_SERVERS && !slices.Contains(denied, name) {
 			continue
 		}
 		want := wantForwarded || name == "BackupCluster" || allowsAnonymous(procedure)
-		if err := api.authorize(ops.WithCaller(t.Context(), serverB), procedure); (err == nil) != want {
+		if err := api.authorize(resource.WithCaller(t.Context(), serverB), procedure); (err == nil) != want {
 			t.Errorf("%s called by a confined server: error %v, want allowed = %v", name, err, want)
 		}
 	}
@@ -95,7 +95,7 @@ func TestConfinedServerProcedures(t *testing.T) {
 
 func TestConfinedServerSeesOnlyItsObjects(t *testing.T) {
 	w := confinedFixture(t)
-	for _, caller := range []ops.Caller{serverB, adminViaB} {
+	for _, caller := range []resource.Caller{serverB, adminViaB} {
 		b := w.as(caller)
 		for name, want := range map[string]connect.Code{"b": 0, "a": connect.CodePermissionDenied, "missing": connect.CodePermissionDenied} {
 			_, err := call(t, b.machines.GetMachine, &argonv1.GetMachineRequest{Name: name})
@@ -149,7 +149,7 @@ func TestConfinedServerGetsOnlyItsSecrets(t *testing.T) {
 // catalog records that are relevant to it.
 func (w *fixture) partialViewServer() *fixture {
 	w.addServer("c")
-	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "C", Serial: "1"}))
+	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.env.Log).Handler(), resource.Caller{Kind: resource.Server, ID: "C", Serial: "1"}))
 	voter.EnableHTTP2 = true
 	voter.StartTLS()
 	at, err := url.Parse(voter.URL)
@@ -171,9 +171,9 @@ func (w *fixture) partialViewServer() *fixture {
 		running.Wait()
 	})
 	w.must(view.Sync(w.t.Context()))
-	parts := *w.parts
-	parts.ServerID, parts.View = "C", view
-	c := &fixture{t: w.t, parts: &parts, local: &fakeLocal{parts: &parts}}
+	env := *w.env
+	env.ServerID, env.View = "C", view
+	c := &fixture{t: w.t, env: &env, local: &fakeLocal{env: &env}}
 	c.setPeers(onePeer{url: at, transport: voter.Client().Transport})
 	return c
 }
@@ -198,7 +198,7 @@ func TestStreamsEndWithTheServersRights(t *testing.T) {
 	remove := func(w *fixture) { w.must(w.store.Servers.Delete(w.t.Context(), w.view.State().Servers.Get("B"))) }
 	for _, tt := range []struct {
 		name   string
-		caller ops.Caller
+		caller resource.Caller
 		revoke func(*fixture)
 	}{
 		{"removed", serverB, remove},
@@ -230,7 +230,7 @@ func TestStreamsEndWithTheServersRights(t *testing.T) {
 
 func TestRemovedServerIsDisconnected(t *testing.T) {
 	w := newFixture(t)
-	s := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "REMOVED", Serial: "1"}))
+	s := httptest.NewUnstartedServer(asServer(New(w.local, w.env.Log).Handler(), resource.Caller{Kind: resource.Server, ID: "REMOVED", Serial: "1"}))
 	closed := make(chan struct{}, 1)
 	s.Config.ConnState = func(_ net.Conn, state http.ConnState) {
 		if state == http.StateClosed {
@@ -254,7 +254,7 @@ func TestRemovedServerIsDisconnected(t *testing.T) {
 func TestConfinedServerCannotForgeRecordsByForwarding(t *testing.T) {
 	w := confinedFixture(t)
 	before := w.view.State().Revision
-	forged := w.as(ops.Caller{Kind: ops.Client, ID: "eve", Serial: "invented", By: &serverB})
+	forged := w.as(resource.Caller{Kind: resource.Client, ID: "eve", Serial: "invented", By: &serverB})
 	_, err := call(t, forged.cluster.Admit, &argonv1.AdmitRequest{Server: &argonv1.Server{Meta: &argonv1.Meta{Name: "c"}, Roles: record.AllRoles()}})
 	w.must(err)
 	w.must(w.view.Sync(t.Context()))

@@ -9,7 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // A clone has its own disks, created from a snapshot of the source's disks. The snapshot is removed
@@ -17,7 +17,7 @@ import (
 func TestCopyMachine(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: resource.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root"}, Cpus: 2, Ports: onePort(8080, 80)}, Stopped: true})
 	w.must(err)
@@ -34,9 +34,9 @@ func TestCopyMachine(t *testing.T) {
 	_, err = duplicate("web", "root", false)
 	wantError(t, err, connect.CodeAlreadyExists, "as a disk of machine web")
 	snapshots := func() (removing, kept int) {
-		st, err := w.parts.CurrentState(t.Context())
+		st, err := w.env.CurrentState(t.Context())
 		w.must(err)
-		v, _ := ops.ByName(&st.Volumes, "root")
+		v, _ := resource.ByName(&st.Volumes, "root")
 		for _, s := range v.GetSnapshots() {
 			if s.GetRemoving() {
 				removing++
@@ -57,9 +57,9 @@ func TestCopyMachine(t *testing.T) {
 		if m.GetSpec().GetCpus() != 2 || len(m.GetSpec().GetPorts()) > 0 || strings.Join(res.GetMachine().GetVolumeNames(), " ") != name || len(res.GetNotes()) == 0 {
 			t.Errorf("unexpected clone: %v", res)
 		}
-		st, err := w.parts.CurrentState(t.Context())
+		st, err := w.env.CurrentState(t.Context())
 		w.must(err)
-		v, _ := ops.ByName(&st.Volumes, name)
+		v, _ := resource.ByName(&st.Volumes, name)
 		if v.GetOwnerMachineId() != m.GetMeta().GetId() || v.GetBase().GetVolumeId() == "" || v.GetBase().GetFlattening() == linked {
 			t.Errorf("unexpected clone disk: %v", v)
 		}
@@ -95,13 +95,13 @@ func TestCopyWithoutDetached(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
 	for _, name := range []string{"root", "data"} {
-		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})
+		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: resource.MiB})
 		w.must(err)
 	}
 	_, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root", "data"}}, Stopped: true})
 	w.must(err)
-	w.must(w.parts.Update(t.Context(), func(st *catalog.State, txn *catalog.Txn) error {
-		was, _ := ops.ByName(&st.Machines, "web")
+	w.must(w.env.Update(t.Context(), func(st *catalog.State, txn *catalog.Txn) error {
+		was, _ := resource.ByName(&st.Machines, "web")
 		m := proto.CloneOf(was)
 		m.Run.Detaching = m.GetSpec().GetVolumeIds()[1:]
 		txn.Put(m)

@@ -7,28 +7,28 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 func TestCreateDisksIsAtomic(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: resource.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "db", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root"}}, Stopped: true})
 	w.must(err)
-	logs := &argonv1.NewDisk{Name: "logs", SizeBytes: 8 * ops.MiB}
+	logs := &argonv1.NewDisk{Name: "logs", SizeBytes: 8 * resource.MiB}
 	var full []*argonv1.NewDisk // one too many, with the boot disk
 	for i := range hardware.MaxDisks(nil) {
-		full = append(full, &argonv1.NewDisk{Name: fmt.Sprint("d", i), SizeBytes: ops.MiB})
+		full = append(full, &argonv1.NewDisk{Name: fmt.Sprint("d", i), SizeBytes: resource.MiB})
 	}
 	for name, req := range map[string]*argonv1.SetMachineRequest{
 		"unknown machine":     {Name: "nope", CreateDisks: []*argonv1.NewDisk{logs}},
 		"later step fails":    {Name: "db", CreateDisks: []*argonv1.NewDisk{logs}, NewName: "No!"},
 		"duplicate name":      {Name: "db", CreateDisks: []*argonv1.NewDisk{logs, logs}},
-		"existing volume":     {Name: "db", CreateDisks: []*argonv1.NewDisk{logs, {Name: "root", SizeBytes: ops.MiB}}},
-		"invalid volume name": {Name: "db", CreateDisks: []*argonv1.NewDisk{{Name: "No!", SizeBytes: ops.MiB}}},
+		"existing volume":     {Name: "db", CreateDisks: []*argonv1.NewDisk{logs, {Name: "root", SizeBytes: resource.MiB}}},
+		"invalid volume name": {Name: "db", CreateDisks: []*argonv1.NewDisk{{Name: "No!", SizeBytes: resource.MiB}}},
 		"too many disks":      {Name: "db", CreateDisks: full},
 	} {
 		_, err := call(t, w.machines.SetMachine, req)
@@ -42,7 +42,7 @@ func TestCreateDisksIsAtomic(t *testing.T) {
 	if got := res.GetMachine().GetVolumeNames(); !slices.Equal(got, []string{"root", "logs"}) {
 		t.Errorf("disks = %q", got)
 	}
-	if v, _ := ops.ByName(&w.view.State().Volumes, "logs"); v.GetSizeBytes() != 8*ops.MiB || v.GetOwnerMachineId() != "" || record.Trusted(v) {
+	if v, _ := resource.ByName(&w.view.State().Volumes, "logs"); v.GetSizeBytes() != 8*resource.MiB || v.GetOwnerMachineId() != "" || record.Trusted(v) {
 		t.Errorf("volume = %v, want 8 MiB, no owner, untrusted", v)
 	}
 }

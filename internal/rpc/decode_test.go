@@ -15,7 +15,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // An overly complex request must be rejected before it is decoded. Any authenticated caller can send
@@ -61,18 +61,18 @@ func TestUnknownInputIsRefused(t *testing.T) {
 }
 
 func TestOnlyServersMaySendUnknownFields(t *testing.T) {
-	server := ops.Caller{Kind: ops.Server}
+	server := resource.Caller{Kind: resource.Server}
 	for name, c := range map[string]struct {
-		caller   ops.Caller
+		caller   resource.Caller
 		request  proto.Message
 		accepted bool
 	}{
 		"server":           {server, &argonv1.FetchImageRequest{}, true},
-		"joining server":   {ops.Caller{}, &argonv1.AdmitRequest{}, true},
-		"forwarded client": {ops.Caller{Kind: ops.Bearer, By: &server}, &argonv1.RemoveVolumeRequest{}, false},
+		"joining server":   {resource.Caller{}, &argonv1.AdmitRequest{}, true},
+		"forwarded client": {resource.Caller{Kind: resource.Bearer, By: &server}, &argonv1.RemoveVolumeRequest{}, false},
 	} {
 		c.request.ProtoReflect().SetUnknown([]byte("\xb8\x3e\x01"))
-		err := checkRequest(ops.WithCaller(t.Context(), c.caller), connect.Peer{}, c.request)
+		err := checkRequest(resource.WithCaller(t.Context(), c.caller), connect.Peer{}, c.request)
 		if (err == nil) != c.accepted {
 			t.Errorf("%s: error = %v, want accepted = %t", name, err, c.accepted)
 		}

@@ -6,7 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // A new cluster gets a default network if its first server supports networks. Machines join the
@@ -38,7 +38,7 @@ func TestFirstNetwork(t *testing.T) {
 				return
 			}
 			w.must(err)
-			_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+			_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 			w.must(err)
 			for name, networks := range map[string][]string{"web": nil, "alone": {"user"}} {
 				res, err := call(t, w.machines.CreateMachine, machineInNetworks(name, networks...))

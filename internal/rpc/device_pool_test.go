@@ -3,7 +3,7 @@ package rpc
 import (
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 )
 
 func TestDevicePoolGrants(t *testing.T) {

@@ -78,7 +78,7 @@ func TestDiagnose(t *testing.T) {
 		t.Errorf("the log has %d bytes", len(files["argon.log"]))
 	}
 	// Diagnose must work without a functioning cluster.
-	w.local.parts = nil
+	w.local.env = nil
 	if files, _, err = w.diagnose(&argonv1.DiagnoseRequest{Records: true}); err != nil || len(files["argon.log"]) == 0 || len(files["records/servers.json"]) > 0 {
 		t.Errorf("without a cluster: %v, %v", slices.Sorted(maps.Keys(files)), err)
 	}
@@ -87,10 +87,10 @@ func TestDiagnose(t *testing.T) {
 // The call is forwarded to another server, and fails if that server is unreachable.
 func TestDiagnoseOtherServer(t *testing.T) {
 	w := newFixture(t)
-	there := *w.parts
+	there := *w.env
 	there.ServerID = "B"
-	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
-	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
+	b := &fixture{t: t, local: &fakeLocal{env: &there}}
+	b.serve(ForSocket(New(b.local, w.env.Log).Handler()))
 	b.local.writeLog(t, "of b")
 	w.setPeers(onePeer{servers: b.servers})
 	if files, _, err := w.diagnose(&argonv1.DiagnoseRequest{Server: "b"}); err != nil || string(files["argon.log"]) != "of b\n" {

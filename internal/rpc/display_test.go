@@ -16,7 +16,7 @@ import (
 	"github.com/coder/websocket"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -77,11 +77,11 @@ func (f *fakeGuests) Thaw(context.Context, string) error {
 func withMachine(t *testing.T) (*fixture, *fakeGuests) {
 	t.Helper()
 	w := newFixture(t)
-	guests := w.parts.Guests.(*fakeGuests)
-	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
+	guests := w.env.Guests.(*fakeGuests)
+	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 	}))
-	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "N", Name: "off"}}))
+	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "N", Name: "off"}}))
 	return w, guests
 }
 
@@ -126,7 +126,7 @@ func TestScreenshot(t *testing.T) {
 // RPC.
 func TestWebDisplay(t *testing.T) {
 	w, _ := withMachine(t)
-	api := New(w.local, w.parts.Log)
+	api := New(w.local, w.env.Log)
 	server := httptest.NewServer(ForSocket(api.Handler()))
 	defer server.Close()
 	closed := httptest.NewServer(api.Handler()) // no authenticated caller
@@ -211,7 +211,7 @@ func TestQuiesced(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			guests.calls, guests.freeze = nil, c.freeze
-			notQuiet, err := volumeops.NewFreezer().WithFrozen(t.Context(), w.parts, &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Assignment: &argonv1.Assignment{ServerId: c.server}}, func() error {
+			notQuiet, err := volumes.NewFreezer().WithFrozen(t.Context(), w.env, &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Assignment: &argonv1.Assignment{ServerId: c.server}}, func() error {
 				guests.called("do")
 				return c.do
 			})

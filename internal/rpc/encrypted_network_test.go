@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // A network is encrypted by default if all servers have kernel WireGuard. Otherwise encryption can
@@ -52,7 +52,7 @@ func TestEncryptedNetworks(t *testing.T) {
 			t.Errorf("server encryption %v, requested %v: got %v, %v", tt.b, tt.asked, got, err)
 		}
 	}
-	if _, err := create(yes); reasonOf(err) != ops.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
+	if _, err := create(yes); reasonOf(err) != resource.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
 		t.Errorf("with a server that cannot encrypt: %v", err)
 	}
 }

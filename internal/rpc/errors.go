@@ -9,7 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/errcode"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func addDetail(err *connect.Error, detail *argonv1.ErrorDetail) {
@@ -22,22 +22,22 @@ func addDetail(err *connect.Error, detail *argonv1.ErrorDetail) {
 // passes through this function. asConnect assigns a reason code to an error that lacks one, and
 // reduces that error's message to one line.
 func (a *API) asConnect(ctx context.Context, procedure string, err error) *connect.Error {
-	var known *ops.Error
+	var known *resource.Error
 	if errors.As(err, &known) {
 		return toConnect(known)
 	}
 	if errors.As(fromConnect(err), &known) {
 		return toConnect(known)
 	}
-	reason := ops.Classify(ctx, err)
-	if reason == ops.ReasonInternal {
+	reason := resource.Classify(ctx, err)
+	if reason == resource.ReasonInternal {
 		a.log.Error("RPC failed", "procedure", procedure, "err", err)
 	}
-	return toConnect(ops.Errorf(reason, "%s", strings.Join(strings.Fields(err.Error()), " ")).Suggest(ops.RemediesOf(err)...))
+	return toConnect(resource.Errorf(reason, "%s", strings.Join(strings.Fields(err.Error()), " ")).Suggest(resource.RemediesOf(err)...))
 }
 
 // toConnect encodes an operation's error. An error that came from Connect keeps its code.
-func toConnect(err *ops.Error) *connect.Error {
+func toConnect(err *resource.Error) *connect.Error {
 	code := errcode.FromReason(err.Detail.GetReason())
 	if err.Transport != nil {
 		code = connect.CodeOf(err.Transport)
@@ -48,13 +48,13 @@ func toConnect(err *ops.Error) *connect.Error {
 }
 
 // fromConnect converts a Connect error, as returned by a stream or by another server, to an
-// ops.Error. It returns any other error, or nil, unchanged.
+// resource.Error. It returns any other error, or nil, unchanged.
 func fromConnect(err error) error {
 	var coded *connect.Error
 	if !errors.As(err, &coded) {
 		return err
 	}
-	converted := &ops.Error{
+	converted := &resource.Error{
 		Detail: &argonv1.ErrorDetail{Reason: errcode.ToReason(coded.Code())}, // the protocol's own errors have no detail
 		Err:    coded.Unwrap(), Transport: coded, Remote: connect.IsWireError(coded),
 	}

@@ -17,7 +17,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/errcode"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // API errors are created only by constructors that attach a reason code.
@@ -49,7 +49,7 @@ func TestErrorsHaveReasons(t *testing.T) {
 // Callers receive the reason code and the affected resource of any error that a handler returns.
 func TestErrorDetailsReachCallers(t *testing.T) {
 	w := newFixture(t)
-	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
+	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "R", Name: "web"}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 	}))
 	_, none := call(t, w.machines.GetMachine, &argonv1.GetMachineRequest{Name: "mail"})
@@ -66,10 +66,10 @@ func TestErrorDetailsReachCallers(t *testing.T) {
 		reason     argonv1.ErrorReason
 		kind, name string
 	}{
-		{none, ops.ReasonNotFound, "machine", "mail"},
-		{runs, ops.ReasonRunning, "machine", "web"},
-		{makesNoSense, ops.ReasonInvalid, "", ""},
-		{images.Err(), ops.ReasonNotFound, "image", "none"},
+		{none, resource.ReasonNotFound, "machine", "mail"},
+		{runs, resource.ReasonRunning, "machine", "web"},
+		{makesNoSense, resource.ReasonInvalid, "", ""},
+		{images.Err(), resource.ReasonNotFound, "image", "none"},
 	} {
 		got := client.DetailOf(tt.err)
 		if got.GetReason() != tt.reason || got.GetKind() != tt.kind || got.GetName() != tt.name || connect.CodeOf(tt.err) != errcode.FromReason(tt.reason) {
@@ -81,8 +81,8 @@ func TestErrorDetailsReachCallers(t *testing.T) {
 // operationFiles lists the source files of the operation packages, without tests and test support.
 func operationFiles(t *testing.T) []string {
 	t.Helper()
-	base, _ := filepath.Glob("../control/ops/*.go") // the patterns are valid
-	nouns, _ := filepath.Glob("../control/ops/*/*.go")
+	base, _ := filepath.Glob("../resource/*.go") // the patterns are valid
+	nouns, _ := filepath.Glob("../resource/*/*.go")
 	if len(base) == 0 || len(nouns) == 0 {
 		t.Fatal("found no operation packages")
 	}
@@ -98,7 +98,7 @@ func TestOperationsDoNotImportTransport(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, spec := range file.Imports {
-			if strings.Contains(name, "/taskops/") && strings.HasSuffix(spec.Path.Value, `/argonv1connect"`) {
+			if strings.Contains(name, "/tasks/") && strings.HasSuffix(spec.Path.Value, `/argonv1connect"`) {
 				continue // A task records the name of its procedure.
 			}
 			if path := spec.Path.Value; strings.Contains(path, "connect") || strings.HasPrefix(path, `"net/http`) {

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 const (
@@ -34,7 +34,7 @@ type peerList = []*argonv1.FirewallPeer
 // "shop", "desk" in the bridged network "office", and "alone" in no network.
 func newFirewallFixture(t *testing.T) *fixture {
 	w := newFixture(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	_, err = w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error {
 		s.Bridges = []string{"br0"}
@@ -85,10 +85,10 @@ func TestFirewallRules(t *testing.T) {
 		res, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: name, Spec: spec, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}})
 		return res.GetRule(), err
 	}
-	if _, err := set("app", &argonv1.FirewallRuleSpec{Priority: 10}, "priority"); reasonOf(err) != ops.ReasonInUse {
+	if _, err := set("app", &argonv1.FirewallRuleSpec{Priority: 10}, "priority"); reasonOf(err) != resource.ReasonInUse {
 		t.Errorf("duplicate priority: %v", err)
 	}
-	if _, err := set("app", &argonv1.FirewallRuleSpec{NetworkId: "office"}, "network_id"); reasonOf(err) != ops.ReasonInvalid {
+	if _, err := set("app", &argonv1.FirewallRuleSpec{NetworkId: "office"}, "network_id"); reasonOf(err) != resource.ReasonInvalid {
 		t.Errorf("changing the network: %v", err)
 	}
 	app, err = set("app", &argonv1.FirewallRuleSpec{Priority: 5, From: peerList{labelPeer("role=app")}}, "priority", "from")
@@ -102,7 +102,7 @@ func TestFirewallRules(t *testing.T) {
 	if w.must(err); len(shown.GetRule().GetInactiveReasons()) > 0 {
 		t.Errorf("inactive reasons for a label that web has: %q", shown.GetRule().GetInactiveReasons())
 	}
-	if _, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: "app", Revision: 1}); reasonOf(err) != ops.ReasonConflict {
+	if _, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: "app", Revision: 1}); reasonOf(err) != resource.ReasonConflict {
 		t.Errorf("update with a stale revision: %v", err)
 	}
 
@@ -113,14 +113,14 @@ func TestFirewallRules(t *testing.T) {
 	}
 	w.deleteMachine("web")
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "shop"})
-	if reasonOf(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "firewall rules app, last") {
+	if reasonOf(err) != resource.ReasonInUse || !strings.Contains(err.Error(), "firewall rules app, last") {
 		t.Errorf("removing a network with rules: %v", err)
 	}
 	for _, name := range []string{"app", "last"} {
 		_, err := call(t, w.firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: name})
 		w.must(err)
 	}
-	if _, err = call(t, w.firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: "app"}); reasonOf(err) != ops.ReasonNotFound {
+	if _, err = call(t, w.firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: "app"}); reasonOf(err) != resource.ReasonNotFound {
 		t.Errorf("getting a removed rule: %v", err)
 	}
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "shop"})
@@ -142,21 +142,21 @@ func TestInvalidFirewallRules(t *testing.T) {
 		spec *argonv1.FirewallRuleSpec
 		want argonv1.ErrorReason
 	}{
-		"no network":                           {&argonv1.FirewallRuleSpec{Action: denies}, ops.ReasonInvalid},
-		"unknown network":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "none"}, ops.ReasonNotFound},
-		"neither allow nor deny":               {&argonv1.FirewallRuleSpec{NetworkId: "shop"}, ops.ReasonInvalid},
-		"duplicate priority":                   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Priority: 7}, ops.ReasonInUse},
-		"unknown machine":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{machinePeer("none")}}, ops.ReasonNotFound},
-		"machine in no network":                {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: peerList{machinePeer("alone")}}, ops.ReasonUnsuitable},
-		"machine in another network":           {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{machinePeer("desk")}}, ops.ReasonUnsuitable},
-		"a label without a value":              {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{labelPeer("role")}}, ops.ReasonInvalid},
-		"subnet as ingress destination":        {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{subnetPeer("10.7.0.2")}}, ops.ReasonInvalid},
-		"subnet as egress source":              {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Egress: true, From: peerList{subnetPeer("10.7.0.2")}}, ops.ReasonInvalid},
-		"invalid subnet":                       {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: peerList{subnetPeer("10.7.0.2/24")}}, ops.ReasonInvalid},
-		"nobody":                               {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: peerList{{}}}, ops.ReasonInvalid},
-		"ports with ICMP":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Protocol: argonv1.FirewallProtocol_FIREWALL_PROTOCOL_ICMP, Ports: []*argonv1.PortRange{{First: 1}}}, ops.ReasonInvalid},
-		"reversed port range":                  {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Ports: []*argonv1.PortRange{{First: 2, Last: 1}}}, ops.ReasonInvalid},
-		"label as source in a bridged network": {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: peerList{machinePeer("desk")}, From: peerList{labelPeer("role=app")}}, ops.ReasonInvalid},
+		"no network":                           {&argonv1.FirewallRuleSpec{Action: denies}, resource.ReasonInvalid},
+		"unknown network":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "none"}, resource.ReasonNotFound},
+		"neither allow nor deny":               {&argonv1.FirewallRuleSpec{NetworkId: "shop"}, resource.ReasonInvalid},
+		"duplicate priority":                   {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Priority: 7}, resource.ReasonInUse},
+		"unknown machine":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{machinePeer("none")}}, resource.ReasonNotFound},
+		"machine in no network":                {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: peerList{machinePeer("alone")}}, resource.ReasonUnsuitable},
+		"machine in another network":           {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{machinePeer("desk")}}, resource.ReasonUnsuitable},
+		"a label without a value":              {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{labelPeer("role")}}, resource.ReasonInvalid},
+		"subnet as ingress destination":        {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", To: peerList{subnetPeer("10.7.0.2")}}, resource.ReasonInvalid},
+		"subnet as egress source":              {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Egress: true, From: peerList{subnetPeer("10.7.0.2")}}, resource.ReasonInvalid},
+		"invalid subnet":                       {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: peerList{subnetPeer("10.7.0.2/24")}}, resource.ReasonInvalid},
+		"nobody":                               {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", From: peerList{{}}}, resource.ReasonInvalid},
+		"ports with ICMP":                      {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Protocol: argonv1.FirewallProtocol_FIREWALL_PROTOCOL_ICMP, Ports: []*argonv1.PortRange{{First: 1}}}, resource.ReasonInvalid},
+		"reversed port range":                  {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "shop", Ports: []*argonv1.PortRange{{First: 2, Last: 1}}}, resource.ReasonInvalid},
+		"label as source in a bridged network": {&argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: peerList{machinePeer("desk")}, From: peerList{labelPeer("role=app")}}, resource.ReasonInvalid},
 	} {
 		if _, err := w.createRule("bad", tt.spec); reasonOf(err) != tt.want {
 			t.Errorf("%s: %v, want %v", what, err, tt.want)
@@ -164,7 +164,7 @@ func TestInvalidFirewallRules(t *testing.T) {
 	}
 	_, err = w.createRule("office", &argonv1.FirewallRuleSpec{Action: denies, NetworkId: "office", To: peerList{machinePeer("desk")}, From: peerList{subnetPeer("192.0.2.0/24")}})
 	w.must(err)
-	if _, err := w.createRule("first", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies}); reasonOf(err) != ops.ReasonExists {
+	if _, err := w.createRule("first", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: denies}); reasonOf(err) != resource.ReasonExists {
 		t.Errorf("duplicate name: %v", err)
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // createTestNetworks creates the overlay networks "shop" and "cellar" (isolated), and the bridged
@@ -30,7 +30,7 @@ func (w *fixture) createTestNetworks(machines ...string) {
 		_, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: spec})
 		w.must(err)
 	}
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	for _, m := range machines {
 		name, network, _ := strings.Cut(m, "@")
@@ -61,28 +61,28 @@ func TestFloatingIPs(t *testing.T) {
 		want argonv1.ErrorReason
 		says string
 	}{
-		"duplicate name":                    {w.createFloatingIP("site", "office", "192.0.2.60", "db"), ops.ReasonExists, "site"},
-		"duplicate address":                 {w.createFloatingIP("new", "office", "192.0.2.50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
-		"server address":                    {w.createFloatingIP("new", "office", "127.0.0.1", "db"), ops.ReasonInvalid, "not a valid host IP address"},
-		"address in a machine network":      {w.createFloatingIP("new", "office", "10.1.0.9", "db"), ops.ReasonInUse, "network shop has"},
-		"link-local address":                {w.createFloatingIP("new", "office", "fe80::1", "db"), ops.ReasonInvalid, "not a valid host IP address"},
-		"two addresses of one family":       {w.createFloatingIP("new", "office", "192.0.2.60,192.0.2.61", "db"), ops.ReasonInvalid, "one IPv4 and one IPv6"},
-		"one of two addresses is taken":     {w.createFloatingIP("new", "office", "192.0.2.50,2001:db8::50", "db"), ops.ReasonInUse, "floating-ip site has 192.0.2.50"},
-		"not an address":                    {w.createFloatingIP("new", "office", "site", "db"), ops.ReasonInvalid, "not a valid host IP address"},
-		"port already forwarded":            {w.createFloatingIP("new", "office", "192.0.2.60", "web", 80, 443), ops.ReasonInUse, "floating-ip site"},
-		"all ports, some already forwarded": {w.createFloatingIP("new", "office", "192.0.2.60", "web"), ops.ReasonInUse, "choose other ports"},
-		"duplicate port":                    {w.createFloatingIP("new", "office", "192.0.2.60", "db", 80, 80), ops.ReasonInvalid, "port 80"},
-		"invalid port":                      {w.createFloatingIP("new", "office", "192.0.2.60", "db", 70000), ops.ReasonInvalid, "port 70000"},
-		"no such machine":                   {w.createFloatingIP("new", "office", "192.0.2.60", "none"), ops.ReasonNotFound, "machine"},
-		"no such network":                   {w.createFloatingIP("new", "none", "192.0.2.60", "db"), ops.ReasonNotFound, "network"},
-		"overlay network":                   {w.createFloatingIP("new", "shop", "192.0.2.60", "db"), ops.ReasonInvalid, "--bridge"},
-		"isolated machine":                  {w.createFloatingIP("new", "office", "192.0.2.60", "wine"), ops.ReasonUnsuitable, "isolated"},
-		"machine in the bridged network":    {w.createFloatingIP("new", "office", "192.0.2.60", "desk"), ops.ReasonUnsuitable, "no known address"},
-		"machine with user-mode networking": {w.createFloatingIP("new", "office", "192.0.2.60", "old"), ops.ReasonUnsuitable, "no known address"},
-		"remove its network":                {w.removeNetwork("office"), ops.ReasonInUse, "machine desk is still attached"},
-		"remove its machine":                {w.removeMachine("web"), ops.ReasonInUse, "mail, site"},
-		"machine leaves its network":        {w.moveToNetwork("web", "cellar"), ops.ReasonInUse, "is the target of floating IP"},
-		"overlapping network":               {w.createOverlay("192.0.2.0/24"), ops.ReasonInUse, "floating-ip"},
+		"duplicate name":                    {w.createFloatingIP("site", "office", "192.0.2.60", "db"), resource.ReasonExists, "site"},
+		"duplicate address":                 {w.createFloatingIP("new", "office", "192.0.2.50", "db"), resource.ReasonInUse, "floating-ip site has 192.0.2.50"},
+		"server address":                    {w.createFloatingIP("new", "office", "127.0.0.1", "db"), resource.ReasonInvalid, "not a valid host IP address"},
+		"address in a machine network":      {w.createFloatingIP("new", "office", "10.1.0.9", "db"), resource.ReasonInUse, "network shop has"},
+		"link-local address":                {w.createFloatingIP("new", "office", "fe80::1", "db"), resource.ReasonInvalid, "not a valid host IP address"},
+		"two addresses of one family":       {w.createFloatingIP("new", "office", "192.0.2.60,192.0.2.61", "db"), resource.ReasonInvalid, "one IPv4 and one IPv6"},
+		"one of two addresses is taken":     {w.createFloatingIP("new", "office", "192.0.2.50,2001:db8::50", "db"), resource.ReasonInUse, "floating-ip site has 192.0.2.50"},
+		"not an address":                    {w.createFloatingIP("new", "office", "site", "db"), resource.ReasonInvalid, "not a valid host IP address"},
+		"port already forwarded":            {w.createFloatingIP("new", "office", "192.0.2.60", "web", 80, 443), resource.ReasonInUse, "floating-ip site"},
+		"all ports, some already forwarded": {w.createFloatingIP("new", "office", "192.0.2.60", "web"), resource.ReasonInUse, "choose other ports"},
+		"duplicate port":                    {w.createFloatingIP("new", "office", "192.0.2.60", "db", 80, 80), resource.ReasonInvalid, "port 80"},
+		"invalid port":                      {w.createFloatingIP("new", "office", "192.0.2.60", "db", 70000), resource.ReasonInvalid, "port 70000"},
+		"no such machine":                   {w.createFloatingIP("new", "office", "192.0.2.60", "none"), resource.ReasonNotFound, "machine"},
+		"no such network":                   {w.createFloatingIP("new", "none", "192.0.2.60", "db"), resource.ReasonNotFound, "network"},
+		"overlay network":                   {w.createFloatingIP("new", "shop", "192.0.2.60", "db"), resource.ReasonInvalid, "--bridge"},
+		"isolated machine":                  {w.createFloatingIP("new", "office", "192.0.2.60", "wine"), resource.ReasonUnsuitable, "isolated"},
+		"machine in the bridged network":    {w.createFloatingIP("new", "office", "192.0.2.60", "desk"), resource.ReasonUnsuitable, "no known address"},
+		"machine with user-mode networking": {w.createFloatingIP("new", "office", "192.0.2.60", "old"), resource.ReasonUnsuitable, "no known address"},
+		"remove its network":                {w.removeNetwork("office"), resource.ReasonInUse, "machine desk is still attached"},
+		"remove its machine":                {w.removeMachine("web"), resource.ReasonInUse, "mail, site"},
+		"machine leaves its network":        {w.moveToNetwork("web", "cellar"), resource.ReasonInUse, "is the target of floating IP"},
+		"overlapping network":               {w.createOverlay("192.0.2.0/24"), resource.ReasonInUse, "floating-ip"},
 	} {
 		if reasonOf(tc.err) != tc.want || !strings.Contains(tc.err.Error(), tc.says) {
 			t.Errorf("%s: %v, want %v: %s", what, tc.err, tc.want, tc.says)
@@ -166,9 +166,9 @@ func TestFloatingIPWaitsForRelease(t *testing.T) {
 		err  error
 		want argonv1.ErrorReason
 	}{
-		"move":         {set("db"), ops.ReasonBeingRemoved},
-		"same name":    {w.createFloatingIP("site", "office", "192.0.2.51", "db"), ops.ReasonBeingRemoved},
-		"same address": {w.createFloatingIP("new", "office", "192.0.2.50", "db"), ops.ReasonInUse},
+		"move":         {set("db"), resource.ReasonBeingRemoved},
+		"same name":    {w.createFloatingIP("site", "office", "192.0.2.51", "db"), resource.ReasonBeingRemoved},
+		"same address": {w.createFloatingIP("new", "office", "192.0.2.50", "db"), resource.ReasonInUse},
 	} {
 		if reasonOf(tt.err) != tt.want {
 			t.Errorf("%s after the removal: %v, want %v", what, tt.err, tt.want)
@@ -200,7 +200,7 @@ func (w *fixture) createOverlay(subnet string) error {
 // markRunning records an existing machine as running on a server.
 func (w *fixture) markRunning(name, serverID string) {
 	w.t.Helper()
-	m, ok := ops.ByName(&w.view.State().Machines, name)
+	m, ok := resource.ByName(&w.view.State().Machines, name)
 	if !ok {
 		w.t.Fatalf("machine %s not found", name)
 	}

@@ -7,23 +7,23 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
 )
 
 func TestConfinedServerHasFewCatalogStreams(t *testing.T) {
 	w := confinedFixture(t)
-	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), serverB))
+	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.env.Log).Handler(), serverB))
 	voter.EnableHTTP2 = true
 	voter.StartTLS()
 	defer voter.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	for i := range clusterops.MaxFollowStreams + 1 {
+	for i := range clusters.MaxFollowStreams + 1 {
 		stream := opened(argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx))
 		defer func() { _, _ = stream.CloseRequest(), stream.CloseResponse() }()
 		_ = stream.Send(&argonv1.FollowCatalogRequest{}) // If Send fails, Receive returns the cause.
-		if _, err := stream.Receive(); (err == nil) != (i < clusterops.MaxFollowStreams) {
-			t.Errorf("stream %d: got %v; the limit is %d", i+1, err, clusterops.MaxFollowStreams)
+		if _, err := stream.Receive(); (err == nil) != (i < clusters.MaxFollowStreams) {
+			t.Errorf("stream %d: got %v; the limit is %d", i+1, err, clusters.MaxFollowStreams)
 		}
 	}
 }

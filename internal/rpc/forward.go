@@ -21,8 +21,8 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
 )
 
 // This file forwards API calls to a voter. A server needs this if it holds only part of the
@@ -48,28 +48,28 @@ func handledLocally(r *http.Request) bool {
 		argonv1connect.CatalogServiceFollowCatalogProcedure, argonv1connect.SecretServiceFetchSecretKeyProcedure:
 		return true
 	}
-	c := ops.CallerFrom(r.Context())
-	byServer := c.Kind == ops.Server || c.By != nil
+	c := resource.CallerFrom(r.Context())
+	byServer := c.Kind == resource.Server || c.By != nil
 	return !strings.HasPrefix(r.URL.Path, apiPrefix) || byServer && r.Header.Get(forwarded) != ""
 }
 
 // throughVoter forwards the calls that this server cannot handle to a voter.
 func (a *API) throughVoter(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p := a.local.Parts()
-		if p == nil || handledLocally(r) {
+		env := a.local.Env()
+		if env == nil || handledLocally(r) {
 			h.ServeHTTP(w, r)
 			return
 		}
-		if release, ok := p.View.KeepWhole(); ok {
+		if release, ok := env.View.KeepWhole(); ok {
 			defer release()
 			h.ServeHTTP(w, r)
 			return
 		}
-		c := ops.CallerFrom(r.Context())
+		c := resource.CallerFrom(r.Context())
 		err := a.authorize(r.Context(), r.URL.Path)
 		if err == nil && c.By != nil { // Prevent forwarding loops.
-			err = ops.Errorf(ops.ReasonUnavailable, "%w", catalog.ErrPart)
+			err = resource.Errorf(resource.ReasonUnavailable, "%w", catalog.ErrPart)
 		}
 		if err != nil {
 			denied := a.begin(r.Context(), r.URL.Path, nil)
@@ -79,8 +79,8 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 			return
 		}
 		failed := func(w http.ResponseWriter, r *http.Request, err error) {
-			a.refuseCall(w, r, ops.Errorf(ops.ReasonUnavailable, "no voter responds (%w); try again", err).
-				Suggest(ops.Remedy(ops.ActionShow, "cluster", "")))
+			a.refuseCall(w, r, resource.Errorf(resource.ReasonUnavailable, "no voter responds (%w); try again", err).
+				Suggest(resource.Remedy(resource.ActionShow, "cluster", "")))
 		}
 		if r.URL.Path == argonv1connect.ClusterServiceStatusProcedure || r.URL.Path == argonv1connect.ClusterServiceCheckUpgradeProcedure {
 			// If no voter responds, answer the call from this server's cached part of the catalog.
@@ -96,7 +96,7 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 				h.ServeHTTP(w, r)
 			}
 		}
-		a.forward(w, r, p, c, failed)
+		a.forward(w, r, env, c, failed)
 	})
 }
 
@@ -106,7 +106,7 @@ func (a *API) refuseCall(w http.ResponseWriter, r *http.Request, err error) {
 }
 
 // forward proxies a call to a voter on behalf of the caller.
-func (a *API) forward(w http.ResponseWriter, r *http.Request, p *ops.Parts, c ops.Caller, failed func(http.ResponseWriter, *http.Request, error)) {
+func (a *API) forward(w http.ResponseWriter, r *http.Request, env *resource.Env, c resource.Caller, failed func(http.ResponseWriter, *http.Request, error)) {
 	who, err := json.Marshal(c)
 	if err != nil {
 		failed(w, r, err)
@@ -117,7 +117,7 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, p *ops.Parts, c op
 			r.Out.URL.Scheme, r.Out.Host = "https", ""
 			r.Out.Header.Set(callerHeader, string(who))
 		},
-		Transport:     anyVoter{p.View, a.local.Peers()},
+		Transport:     anyVoter{env.View, a.local.Peers()},
 		FlushInterval: -1,
 		ErrorHandler:  failed,
 		ErrorLog:      log.New(io.Discard, "", 0), // Errors are returned to the caller.
@@ -165,15 +165,15 @@ func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 
 // originalCaller returns the caller of a call that a server has forwarded, or c if the call was not
 // forwarded.
-func originalCaller(c ops.Caller, header string) (ops.Caller, error) {
-	if c.Kind != ops.Server || header == "" {
+func originalCaller(c resource.Caller, header string) (resource.Caller, error) {
+	if c.Kind != resource.Server || header == "" {
 		return c, nil
 	}
-	var who ops.Caller
+	var who resource.Caller
 	if err := json.Unmarshal([]byte(header), &who); err != nil {
 		return c, fmt.Errorf("decode forwarded caller: %w", err)
 	}
-	if who.Kind == ops.Server {
+	if who.Kind == resource.Server {
 		return c, errors.New("a server cannot forward a call on behalf of another server")
 	}
 	who.By = &c
@@ -186,7 +186,7 @@ const voterStatusTimeout = 15 * time.Second
 // clusterStatus returns the status that the caller would get from the Status RPC. A server that
 // holds only part of the catalog asks a voter first, and falls back to its own cached records.
 func (a *API) clusterStatus(ctx context.Context) (*argonv1.StatusResponse, error) {
-	if p, c := a.local.Parts(), ops.CallerFrom(ctx); p != nil && p.View.State().ScopeServerID != "" && c.By == nil {
+	if env, c := a.local.Env(), resource.CallerFrom(ctx); env != nil && env.View.State().ScopeServerID != "" && c.By == nil {
 		who, err := json.Marshal(c)
 		if err != nil {
 			return nil, err
@@ -195,10 +195,10 @@ func (a *API) clusterStatus(ctx context.Context) (*argonv1.StatusResponse, error
 		call.RequestHeader().Set(callerHeader, string(who))
 		bounded, cancel := context.WithTimeout(ctx, voterStatusTimeout)
 		defer cancel()
-		voter := argonv1connect.NewClusterServiceClient(&http.Client{Transport: anyVoter{p.View, a.local.Peers()}}, "https://voter") // anyVoter replaces the host
+		voter := argonv1connect.NewClusterServiceClient(&http.Client{Transport: anyVoter{env.View, a.local.Peers()}}, "https://voter") // anyVoter replaces the host
 		if res, err := voter.Status(bounded, &argonv1.StatusRequest{}); err == nil {
 			return res, nil
 		}
 	}
-	return clusterops.Bootstrap{Local: a.local}.Status(ctx, &argonv1.StatusRequest{})
+	return clusters.Bootstrap{Local: a.local}.Status(ctx, &argonv1.StatusRequest{})
 }

@@ -16,19 +16,19 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
 
 // asServer makes every call come from the given cluster server.
-func asServer(h http.Handler, c ops.Caller) http.Handler {
+func asServer(h http.Handler, c resource.Caller) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		who, err := originalCaller(c, r.Header.Get(callerHeader))
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		h.ServeHTTP(w, r.WithContext(ops.WithCaller(r.Context(), who)))
+		h.ServeHTTP(w, r.WithContext(resource.WithCaller(r.Context(), who)))
 	})
 }
 
@@ -43,7 +43,7 @@ func TestCallsThroughAVoter(t *testing.T) {
 	w.must(w.store.Servers.Put(t.Context(), a))
 	b, err := w.store.Servers.ByName(t.Context(), "b")
 	w.must(err)
-	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.parts.Log).Handler(), ops.Caller{Kind: ops.Server, ID: "B", Serial: b.GetCertificateSerial()}))
+	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.env.Log).Handler(), resource.Caller{Kind: resource.Server, ID: "B", Serial: b.GetCertificateSerial()}))
 	voter.EnableHTTP2 = true
 	voter.StartTLS()
 	end := sync.OnceFunc(func() { // Close alone would wait for open streams.
@@ -67,11 +67,11 @@ func TestCallsThroughAVoter(t *testing.T) {
 	running.Go(func() { _ = view.Run(ctx) })
 	t.Cleanup(func() { cancel(); running.Wait() })
 	w.must(view.Sync(t.Context()))
-	there := *w.parts
+	there := *w.env
 	there.ServerID, there.View = "B", view
-	part := &fixture{t: t, parts: &there, local: &fakeLocal{parts: &there}}
+	part := &fixture{t: t, env: &there, local: &fakeLocal{env: &there}}
 	part.setPeers(onePeer{url: at, transport: voter.Client().Transport})
-	handler := New(part.local, w.parts.Log).Handler()
+	handler := New(part.local, w.env.Log).Handler()
 	part.serve(ForSocket(handler))
 
 	if _, err := part.volumes.CreateVolume(t.Context(), &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: 1 << 20, Replicas: 1}); err != nil {
@@ -82,7 +82,7 @@ func TestCallsThroughAVoter(t *testing.T) {
 		t.Errorf("ListVolumes() = %v, %v", list, err)
 	}
 	_, err = part.volumes.GetVolume(t.Context(), &argonv1.GetVolumeRequest{Name: "x"})
-	if connect.CodeOf(err) != connect.CodeNotFound || !strings.Contains(opstest.Describe(err), "[LIST volume]") {
+	if connect.CodeOf(err) != connect.CodeNotFound || !strings.Contains(resourcetest.Describe(err), "[LIST volume]") {
 		t.Errorf("GetVolume of a missing volume: %v", err)
 	}
 	status, err := part.cluster.Status(t.Context(), &argonv1.StatusRequest{})
@@ -102,18 +102,18 @@ func TestCallsThroughAVoter(t *testing.T) {
 
 // The caller header is ignored unless a server sends it.
 func TestOnlyServersCanForwardCallers(t *testing.T) {
-	admin, err := json.Marshal(ops.Caller{Kind: ops.Admin})
+	admin, err := json.Marshal(resource.Caller{Kind: resource.Admin})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, tc := range []struct{ from, want ops.CallerKind }{{ops.Server, ops.Admin}, {ops.Client, ops.Client}, {ops.Monitor, ops.Monitor}, {ops.Anonymous, ops.Anonymous}} {
-		got, err := originalCaller(ops.Caller{Kind: tc.from, ID: "x"}, string(admin))
-		if err != nil || got.Kind != tc.want || (got.By != nil) != (tc.from == ops.Server) {
+	for _, tc := range []struct{ from, want resource.CallerKind }{{resource.Server, resource.Admin}, {resource.Client, resource.Client}, {resource.Monitor, resource.Monitor}, {resource.Anonymous, resource.Anonymous}} {
+		got, err := originalCaller(resource.Caller{Kind: tc.from, ID: "x"}, string(admin))
+		if err != nil || got.Kind != tc.want || (got.By != nil) != (tc.from == resource.Server) {
 			t.Errorf("caller of kind %d claiming to be an administrator: got %+v, %v", tc.from, got, err)
 		}
 	}
 	for _, said := range []string{"{", `{"Kind":4,"ID":"another"}`} {
-		if got, err := originalCaller(ops.Caller{Kind: ops.Server}, said); err == nil {
+		if got, err := originalCaller(resource.Caller{Kind: resource.Server}, said); err == nil {
 			t.Errorf("caller header %s was accepted as %+v", said, got)
 		}
 	}

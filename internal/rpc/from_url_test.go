@@ -10,7 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -19,7 +19,7 @@ func TestCreateMachineFromURL(t *testing.T) {
 	var downloads atomic.Int32
 	origin := httptest.NewTLSServer(http.HandlerFunc(func(rw http.ResponseWriter, _ *http.Request) {
 		downloads.Add(1)
-		_, _ = rw.Write(disk(ops.MiB))
+		_, _ = rw.Write(disk(resource.MiB))
 	}))
 	defer origin.Close()
 	create := func(name, url string) (imported bool, err error) {
@@ -44,9 +44,9 @@ func TestCreateMachineFromURL(t *testing.T) {
 			t.Errorf("%q: error %v, want invalid_argument", url, err)
 		}
 	}
-	images, err := image.NewStore(image.Options{Dir: t.TempDir(), Log: w.parts.Log, HTTP: origin.Client()})
+	images, err := image.NewStore(image.Options{Dir: t.TempDir(), Log: w.env.Log, HTTP: origin.Client()})
 	w.must(err)
-	w.parts.Images = images
+	w.env.Images = images
 	for _, name := range []string{"web", "db"} {
 		if imported, err := create(name, origin.URL+"/debian.img"); err != nil || imported != (name == "web") || downloads.Load() != 1 {
 			t.Fatalf("%s: imported = %v, %d downloads, error %v", name, imported, downloads.Load(), err)

@@ -7,23 +7,23 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // When the catalog is full, a call that would grow it fails with an error that includes advice.
 // Calls that free space still succeed.
 func TestFullCatalog(t *testing.T) {
 	w := newFixture(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	w.agents()
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Stopped: true})
 	w.must(err)
-	w.must(w.parts.Store.SetFull(t.Context(), true))
+	w.must(w.env.Store.SetFull(t.Context(), true))
 	const says = "the catalog is full: remove"
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "more", SizeBytes: ops.MiB})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "more", SizeBytes: resource.MiB})
 	wantError(t, err, connect.CodeResourceExhausted, says)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "more", Image: "debian"})
 	wantError(t, err, connect.CodeResourceExhausted, says)
@@ -41,7 +41,7 @@ func TestFullCatalog(t *testing.T) {
 	w.must(err)
 	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "data"})
 	w.must(err)
-	w.must(w.parts.Store.SetFull(t.Context(), false))
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "more", SizeBytes: ops.MiB})
+	w.must(w.env.Store.SetFull(t.Context(), false))
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "more", SizeBytes: resource.MiB})
 	w.must(err)
 }

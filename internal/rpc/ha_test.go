@@ -10,8 +10,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
 
 func setUnfenced(s *argonv1.Server) { s.Unfenced = true }
@@ -25,7 +25,7 @@ func (w *fixture) loseServer(id string) {
 	st := w.view.State()
 	for m := range st.MachinesOn(id) {
 		_, err := w.store.Machines.Update(w.t.Context(), m.GetMeta().GetId(), func(m *argonv1.Machine) error {
-			m.Status.State, m.Status.Reason = argonv1.MachineState_MACHINE_STATE_PENDING, machines.HoldOf(st, m).Explain(st, m)
+			m.Status.State, m.Status.Reason = argonv1.MachineState_MACHINE_STATE_PENDING, workload.HoldOf(st, m).Explain(st, m)
 			return nil
 		})
 		w.must(err)
@@ -93,7 +93,7 @@ func TestUnfencedMachineWaitsForConfirmation(t *testing.T) {
 			return second(call(t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web", Force: true}))
 		},
 		func() error {
-			return second(call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", CreateDisks: []*argonv1.NewDisk{{Name: "more", SizeBytes: ops.MiB}}}))
+			return second(call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", CreateDisks: []*argonv1.NewDisk{{Name: "more", SizeBytes: resource.MiB}}}))
 		},
 		func() error {
 			return second(call(t, w.floatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", To: &argonv1.FloatingIPTarget{MachineId: "db"}}))
@@ -152,7 +152,7 @@ func TestDefaultFailoverPolicy(t *testing.T) {
 		{argonv1.VolumeStore_VOLUME_STORE_LOCAL, argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART, argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART},
 	} {
 		name := fmt.Sprint("m", i)
-		w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: name}, SizeBytes: ops.MiB, Store: tt.store}))
+		w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: name}, SizeBytes: resource.MiB, Store: tt.store}))
 		res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{
 			Name: name, Stopped: true, Spec: &argonv1.MachineSpec{VolumeIds: []string{name}, OnFailure: tt.given},
 		})

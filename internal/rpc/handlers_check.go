@@ -4,12 +4,12 @@ import (
 	"context"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/invariant"
+	"github.com/argon-cluster/argon/internal/resource/invariant"
 )
 
 func (a *API) invariants() (invariant.Service, error) {
-	p, err := a.parts()
-	return invariant.Service{Parts: p}, err
+	env, err := a.env()
+	return invariant.Service{Env: env}, err
 }
 
 func (h clusterHandler) CheckCluster(

@@ -11,8 +11,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/imageops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/images"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -22,35 +22,35 @@ func TestImageThatMayBeRecorded(t *testing.T) {
 	w := newFixture(t)
 	store, err := catalog.Open(t.Context(), w.etcd.Client("slow"))
 	w.must(err)
-	slow := *w.parts
+	slow := *w.env
 	slow.Store = store
 	staged := func(id string) *image.Staged {
-		staged, err := w.parts.Images.Import(t.Context(), id, image.Request{Data: bytes.NewReader(disk(ops.MiB))}, func(image.Progress) {})
+		staged, err := w.env.Images.Import(t.Context(), id, image.Request{Data: bytes.NewReader(disk(resource.MiB))}, func(image.Progress) {})
 		w.must(err)
 		return staged
 	}
 	isHere := func(id string) bool {
-		f, err := w.parts.Images.Open(id)
+		f, err := w.env.Images.Open(id)
 		if err == nil {
 			_ = f.Close()
 		}
 		return err == nil
 	}
 	first, late, twice := catalog.NewID(), catalog.NewID(), catalog.NewID()
-	w.must(imageops.RecordImage(t.Context(), &slow, first, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(first)))
+	w.must(images.RecordImage(t.Context(), &slow, first, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(first)))
 	w.etcd.Freeze("slow")
-	err = imageops.RecordImage(t.Context(), &slow, late, &argonv1.ImportImageRequest_Header{Name: "late"}, staged(late))
+	err = images.RecordImage(t.Context(), &slow, late, &argonv1.ImportImageRequest_Header{Name: "late"}, staged(late))
 	wantError(t, err, connect.CodeUnavailable, "")
 	if !isHere(late) {
 		t.Error("data of a possibly recorded image was deleted")
 	}
 	w.etcd.Thaw("slow")
 
-	err = imageops.RecordImage(t.Context(), w.parts, twice, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(twice))
+	err = images.RecordImage(t.Context(), w.env, twice, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(twice))
 	wantError(t, err, connect.CodeAlreadyExists, "first")
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := imageops.RecordImage(gone, w.parts, twice, &argonv1.ImportImageRequest_Header{Name: "gone"}, staged(twice)); !errors.Is(err, context.Canceled) {
+	if err := images.RecordImage(gone, w.env, twice, &argonv1.ImportImageRequest_Header{Name: "gone"}, staged(twice)); !errors.Is(err, context.Canceled) {
 		t.Errorf("RecordImage with a canceled context: %v", err)
 	}
 	if isHere(twice) {
@@ -62,15 +62,15 @@ func TestImageThatMayBeRecorded(t *testing.T) {
 // transaction.
 func TestRemoveImageWithManyClones(t *testing.T) {
 	w := newFixture(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(ops.MiB))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(resource.MiB))
 	w.must(err)
-	st, err := w.parts.CurrentState(t.Context())
+	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
-	debian, _ := ops.ByName(&st.Images, "debian")
+	debian, _ := resource.ByName(&st.Images, "debian")
 	const many = 300
 	txn := w.store.Txn()
 	for i := range many {
-		txn.Create(&argonv1.Volume{Meta: &argonv1.Meta{Name: fmt.Sprint("v", i)}, SizeBytes: ops.MiB, Base: &argonv1.Base{ImageId: debian.GetMeta().GetId()}})
+		txn.Create(&argonv1.Volume{Meta: &argonv1.Meta{Name: fmt.Sprint("v", i)}, SizeBytes: resource.MiB, Base: &argonv1.Base{ImageId: debian.GetMeta().GetId()}})
 	}
 	w.must(txn.Commit(t.Context()))
 	res, err := call(t, w.images.RemoveImage, &argonv1.RemoveImageRequest{Name: "debian", Flatten: true})

@@ -7,7 +7,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func TestImageSourceHidesCredentials(t *testing.T) {
@@ -17,7 +17,7 @@ func TestImageSourceHidesCredentials(t *testing.T) {
 		stream := opened(w.images.ImportImage(t.Context()))
 		defer stream.CloseResponse()
 		_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}})
-		_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Data{Data: disk(ops.MiB)}})
+		_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Data{Data: disk(resource.MiB)}})
 		_ = stream.CloseRequest()
 		for image == nil && err == nil {
 			var res *argonv1.ImportImageResponse

@@ -15,8 +15,8 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
 	"github.com/argon-cluster/argon/internal/host/install"
 )
 
@@ -37,16 +37,16 @@ var installTemplate = template.Must(template.New("install.sh").Parse(installText
 func (a *API) installScript(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/x-shellscript; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
-	p, err := a.mayInstall(r)
+	env, err := a.mayInstall(r)
 	if err != nil {
 		fmt.Fprintf(w, "echo 'argon: %s' >&2\nexit 1\n", strings.ReplaceAll(oneLine(err), "'", `'\''`))
 		return
 	}
-	address := clusterops.APIAddress(p.View.State().Servers.Get(p.ServerID))
+	address := clusters.APIAddress(env.View.State().Servers.Get(env.ServerID))
 	token := r.PathValue("token")
 	err = installTemplate.Execute(w, map[string]string{
-		"Cluster": p.View.State().Cluster.GetName(), "Address": address, "Token": token, "Machine": install.Architectures[runtime.GOARCH],
-		"Fetch": fmt.Sprintf("curl -fsSk --pinnedpubkey 'sha256//%s' 'https://%s%s%s/argon'", p.Members.KeyPin(), address, clusterops.InstallPath, token),
+		"Cluster": env.View.State().Cluster.GetName(), "Address": address, "Token": token, "Machine": install.Architectures[runtime.GOARCH],
+		"Fetch": fmt.Sprintf("curl -fsSk --pinnedpubkey 'sha256//%s' 'https://%s%s%s/argon'", env.Members.KeyPin(), address, clusters.InstallPath, token),
 	})
 	if err != nil {
 		a.log.Debug("failed to send install script", "err", err)
@@ -73,21 +73,21 @@ func (a *API) installBinary(w http.ResponseWriter, r *http.Request) {
 }
 
 // mayInstall returns an error unless the request has a valid join token.
-func (a *API) mayInstall(r *http.Request) (*ops.Parts, error) {
-	p, err := a.parts()
+func (a *API) mayInstall(r *http.Request) (*resource.Env, error) {
+	env, err := a.env()
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := p.Store.WithTimeout(r.Context())
+	ctx, cancel := env.Store.WithTimeout(r.Context())
 	defer cancel()
-	err = p.Members.CheckToken(ctx, r.PathValue("token"))
+	err = env.Members.CheckToken(ctx, r.PathValue("token"))
 	switch {
 	case err == nil:
-		return p, nil
+		return env, nil
 	case catalog.Unavailable(err) || errors.Is(err, context.DeadlineExceeded):
-		return nil, ops.QuorumError(r.Context(), err)
+		return nil, resource.QuorumError(r.Context(), err)
 	}
-	return nil, ops.Errorf(ops.ReasonNotAllowed, "%w", err)
+	return nil, resource.Errorf(resource.ReasonNotAllowed, "%w", err)
 }
 
 func oneLine(err error) string {

@@ -14,7 +14,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops/clusterops"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
 	"github.com/argon-cluster/argon/internal/host/install"
 )
 
@@ -38,13 +38,13 @@ func TestInstallByToken(t *testing.T) {
 	token, err := call(t, w.cluster.CreateToken, &argonv1.CreateTokenRequest{Servers: 2})
 	w.must(err)
 	command := token.GetInstallCommand()
-	for _, part := range []string{"sha256//" + fakeMembers{}.KeyPin() + " ", "https://127.0.0.1:7440" + clusterops.InstallPath + token.GetToken() + " | sh"} {
+	for _, part := range []string{"sha256//" + fakeMembers{}.KeyPin() + " ", "https://127.0.0.1:7440" + clusters.InstallPath + token.GetToken() + " | sh"} {
 		if !strings.Contains(command, part) {
 			t.Errorf("%q lacks %q", command, part)
 		}
 	}
-	_, script := w.fetch(s.Client(), s.URL+clusterops.InstallPath+token.GetToken())
-	for _, part := range []string{"server install --join 127.0.0.1:7440", "\t\t" + token.GetToken() + "\n", clusterops.InstallPath + token.GetToken() + "/argon'", install.Architectures[runtime.GOARCH]} {
+	_, script := w.fetch(s.Client(), s.URL+clusters.InstallPath+token.GetToken())
+	for _, part := range []string{"server install --join 127.0.0.1:7440", "\t\t" + token.GetToken() + "\n", clusters.InstallPath + token.GetToken() + "/argon'", install.Architectures[runtime.GOARCH]} {
 		if !bytes.Contains(script, []byte(part)) {
 			t.Errorf("the script lacks %q:\n%s", part, script)
 		}
@@ -54,15 +54,15 @@ func TestInstallByToken(t *testing.T) {
 	}
 	own, err := os.ReadFile("/proc/self/exe")
 	w.must(err)
-	if status, app := w.fetch(s.Client(), s.URL+clusterops.InstallPath+token.GetToken()+"/argon"); status != http.StatusOK || sha256.Sum256(app) != sha256.Sum256(own) {
+	if status, app := w.fetch(s.Client(), s.URL+clusters.InstallPath+token.GetToken()+"/argon"); status != http.StatusOK || sha256.Sum256(app) != sha256.Sum256(own) {
 		t.Errorf("binary download: status %d, %d bytes", status, len(app))
 	}
 
-	if status, body := w.fetch(s.Client(), s.URL+clusterops.InstallPath+"argon1.y/argon"); status != http.StatusForbidden || len(body) > 200 {
+	if status, body := w.fetch(s.Client(), s.URL+clusters.InstallPath+"argon1.y/argon"); status != http.StatusForbidden || len(body) > 200 {
 		t.Errorf("a bad token got %d, %d bytes", status, len(body))
 	}
 	// The script is piped into a shell, so it must print the error and fail.
-	_, script = w.fetch(s.Client(), s.URL+clusterops.InstallPath+"argon1.y")
+	_, script = w.fetch(s.Client(), s.URL+clusters.InstallPath+"argon1.y")
 	if out, err := shell(t, script); err == nil || string(out) != "argon: token refused: it's not one\n" {
 		t.Errorf("a bad token: %v, %q", err, out)
 	}

@@ -11,7 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
@@ -95,7 +95,7 @@ func firstRequest(conn connect.StreamingHandlerConn) any {
 func (a *API) callOnBehalf(ctx context.Context, request proto.Message, run func(context.Context) (any, error)) error {
 	c := a.begin(ctx, procedureFor(request), request)
 	if !takesProject(permissionOf(c.procedure)) {
-		ctx = ops.WithProject(ctx, "")
+		ctx = resource.WithProject(ctx, "")
 	}
 	if c.err = a.authorize(ctx, c.procedure); c.err == nil {
 		c.err = taskInterceptor{a}.unary(ctx, c.procedure, request, run)
@@ -140,14 +140,14 @@ func checkRequest(ctx context.Context, from connect.Peer, request any) error {
 	case *argonv1.AdmitRequest, *argonv1.RenewCertificateRequest: // The server may have no valid certificate.
 		return nil
 	}
-	if ops.CallerFrom(ctx).Kind == ops.Server {
+	if resource.CallerFrom(ctx).Kind == resource.Server {
 		return nil
 	}
 	if len(from.Query) > 0 {
-		return ops.Invalidf("invalid request: query parameters are not supported")
+		return resource.Invalidf("invalid request: query parameters are not supported")
 	}
 	if err := fieldlimit.Check(request.(proto.Message)); err != nil {
-		return ops.Invalidf("invalid request: %w", err)
+		return resource.Invalidf("invalid request: %w", err)
 	}
 	return nil
 }

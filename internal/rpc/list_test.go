@@ -15,7 +15,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
 
 // Every List RPC must support pagination.
@@ -45,7 +45,7 @@ func TestEveryListIsPaginated(t *testing.T) {
 
 // populate adds several records of each kind to the catalog.
 func populate(w *fixture) {
-	txn := w.parts.Store.Txn()
+	txn := w.env.Store.Txn()
 	for i, name := range []string{"b", "a", "a-1", "ab", "c"} {
 		at, labels := "A", map[string]string{"n": fmt.Sprint(i % 2)}
 		if i == 0 {
@@ -61,7 +61,7 @@ func populate(w *fixture) {
 		})
 		txn.Create(&argonv1.Volume{
 			Meta: &argonv1.Meta{Id: "V" + name, Name: name}, Epoch: 1, DesiredReplicas: 1,
-			Replicas: []*argonv1.Replica{{Id: 1, ServerId: at, State: opstest.InSync}},
+			Replicas: []*argonv1.Replica{{Id: 1, ServerId: at, State: resourcetest.InSync}},
 			Snapshots: []*argonv1.Snapshot{
 				{Id: 9, Name: "mon", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, Labels: labels},
 				{Id: 10, Name: "tue", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY},
@@ -92,7 +92,7 @@ func listNames[Req, Res, T any, Q interface {
 	}
 	for v, err := range client.All(t.Context(), counted, req, items) {
 		if err != nil {
-			return opstest.Describe(err)
+			return resourcetest.Describe(err)
 		}
 		got = append(got, name(v))
 	}
@@ -161,9 +161,9 @@ func TestPagesSurviveChanges(t *testing.T) {
 	one, err := call(t, w.machines.ListMachines, req)
 	w.must(err)
 	last := one.GetMachines()[1].GetMachine()
-	w.must(w.parts.Store.Machines.Delete(t.Context(), last))
-	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Name: "a-0"}}))
-	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Name: "a-2"}}))
+	w.must(w.env.Store.Machines.Delete(t.Context(), last))
+	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Name: "a-0"}}))
+	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Name: "a-2"}}))
 	req.PageToken = one.GetNextPageToken()
 	two, err := call(t, w.machines.ListMachines, req)
 	w.must(err)
@@ -182,9 +182,9 @@ func collectNames(views []*argonv1.MachineView) (names []string) {
 func TestEventsByPages(t *testing.T) {
 	w := newFixture(t)
 	for i := range 5 {
-		w.must(w.parts.Store.Events.Append(t.Context(), &argonv1.Event{Kind: "volume", Reason: fmt.Sprint(i), Time: timestamppb.Now()}))
+		w.must(w.env.Store.Events.Append(t.Context(), &argonv1.Event{Kind: "volume", Reason: fmt.Sprint(i), Time: timestamppb.Now()}))
 	}
-	w.must(w.parts.Store.Events.Append(t.Context(), &argonv1.Event{Kind: "machine"}))
+	w.must(w.env.Store.Events.Append(t.Context(), &argonv1.Event{Kind: "machine"}))
 	req := &argonv1.ListEventsRequest{Limit: 2, Kind: "volume"}
 	var got []string
 	for {

@@ -39,10 +39,10 @@ func (l *fakeLocal) writeLog(t *testing.T, lines ...string) {
 // ReadLog returns the receiving server's log, or forwards the request to the named server.
 func TestReadLog(t *testing.T) {
 	w := newFixture(t)
-	there := *w.parts
+	there := *w.env
 	there.ServerID = "B"
-	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
-	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
+	b := &fixture{t: t, local: &fakeLocal{env: &there}}
+	b.serve(ForSocket(New(b.local, w.env.Log).Handler()))
 	w.setPeers(onePeer{servers: b.servers})
 	w.local.writeLog(t, "a0", "a1", "a2")
 	b.local.writeLog(t, "b0", "b1", "b2")

@@ -16,8 +16,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/control/authz"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 const (
@@ -57,7 +57,7 @@ func TestTOTP(t *testing.T) {
 	key := alice.ok("BeginTotp", "{}").get("secret")
 	nextCode := func() string {
 		w.skew.Add(int64(time.Minute))
-		code, err := totp.GenerateCode(key, w.parts.Now())
+		code, err := totp.GenerateCode(key, w.env.Now())
 		w.must(err)
 		return code
 	}
@@ -107,7 +107,7 @@ func TestConfinedServerRelaysNoLogin(t *testing.T) {
 	w := newTenants(t)
 	w.changeServer("B", neverVotes)
 	w.must(w.view.Sync(t.Context()))
-	err := w.api.authorize(ops.WithCaller(t.Context(), ops.Caller{By: &serverB}), argonv1connect.AuthServiceLoginProcedure)
+	err := w.api.authorize(resource.WithCaller(t.Context(), resource.Caller{By: &serverB}), argonv1connect.AuthServiceLoginProcedure)
 	wantError(t, err, connect.CodePermissionDenied, "never votes")
 }
 

@@ -6,8 +6,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/authz"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/network/publish"
 )
 
@@ -26,7 +26,7 @@ func TestEditorOfDefaultProjectGetsNoLoopbackPort(t *testing.T) {
 	w.must(w.view.Sync(t.Context()))
 	st := w.view.State().Clone()
 	instance := &argonv1.Machine{Meta: st.NewMeta("web-1"), InstanceOf: &argonv1.InstanceOf{Number: 1}}
-	w.must(apps.ApplySpec(st, catalog.Named(&st.Apps, "web"), instance))
+	w.must(appplan.ApplySpec(st, catalog.Named(&st.Apps, "web"), instance))
 	st.Machines.Put(instance.GetMeta().GetId(), instance)
 	got := map[string]bool{}
 	for _, p := range publish.Publications(st) {

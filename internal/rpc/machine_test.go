@@ -18,9 +18,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/serverops"
-	"github.com/argon-cluster/argon/internal/control/ops/volumeops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/servers"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
 // disk returns a raw disk image that can be imported.
@@ -67,19 +67,19 @@ func chunks(data []byte, n int) func(func([]byte) bool) {
 
 func TestImages(t *testing.T) {
 	w := newFixture(t)
-	image, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian", Source: "debian.raw"}, disk(2*ops.MiB))
+	image, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian", Source: "debian.raw"}, disk(2*resource.MiB))
 	w.must(err)
-	if image.GetSizeBytes() != 2*ops.MiB || image.GetSourceFormat() != "raw" || len(image.GetSha256()) != 64 ||
+	if image.GetSizeBytes() != 2*resource.MiB || image.GetSourceFormat() != "raw" || len(image.GetSha256()) != 64 ||
 		len(image.GetCopies()) != 1 || image.GetCopies()[0].GetServerId() != "A" || !image.GetCopies()[0].GetReady() {
 		t.Errorf("got %v", image)
 	}
-	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(ops.MiB))
+	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(resource.MiB))
 	wantError(t, err, connect.CodeAlreadyExists, "debian")
-	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "../x"}, disk(ops.MiB))
+	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "../x"}, disk(resource.MiB))
 	wantError(t, err, connect.CodeInvalidArgument, "image name")
 	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "x"}, []byte("what"))
 	wantError(t, err, connect.CodeInvalidArgument, "nor a raw disk")
-	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "x", Sha256: "12"}, disk(ops.MiB))
+	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "x", Sha256: "12"}, disk(resource.MiB))
 	wantError(t, err, connect.CodeInvalidArgument, "64 hex")
 	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "x", Url: "http://localhost/"}, nil)
 	wantError(t, err, connect.CodeInvalidArgument, "https")
@@ -87,11 +87,11 @@ func TestImages(t *testing.T) {
 	id := image.GetMeta().GetId()
 	stream, err := w.as(serverB).images.FetchImage(t.Context(), &argonv1.FetchImageRequest{Id: id})
 	w.must(err)
-	got := make([]byte, 2*ops.MiB)
+	got := make([]byte, 2*resource.MiB)
 	for stream.Receive() {
 		copy(got[stream.Msg().GetOffset():], stream.Msg().GetData())
 	}
-	if stream.Err() != nil || !bytes.Equal(got, disk(2*ops.MiB)) {
+	if stream.Err() != nil || !bytes.Equal(got, disk(2*resource.MiB)) {
 		t.Errorf("fetched image differs from the imported one; stream error: %v", stream.Err())
 	}
 
@@ -105,14 +105,14 @@ func TestImages(t *testing.T) {
 
 func TestImageInUse(t *testing.T) {
 	w := newFixture(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian"})
 	w.must(err)
 	w.agents()
-	_, err = w.parts.Await(t.Context(), func(st *catalog.State) bool {
-		v, _ := ops.ByName(&st.Volumes, "web")
-		return volumeops.ReplicasSettled(st, v)
+	_, err = w.env.Await(t.Context(), func(st *catalog.State) bool {
+		v, _ := resource.ByName(&st.Volumes, "web")
+		return volumes.ReplicasSettled(st, v)
 	})
 	w.must(err)
 	_, err = call(t, w.images.RemoveImage, &argonv1.RemoveImageRequest{Name: "debian"})
@@ -141,7 +141,7 @@ func TestImageInUse(t *testing.T) {
 
 func TestMachines(t *testing.T) {
 	w := newFixture(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB+512))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB+512))
 	w.must(err)
 	create := func(change func(*argonv1.CreateMachineRequest)) (*argonv1.CreateMachineResponse, error) {
 		req := &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{Ports: ports(8080, 80)}}
@@ -155,7 +155,7 @@ func TestMachines(t *testing.T) {
 		t.Errorf("got %v", m)
 	}
 	v, err := call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "web"})
-	if err != nil || v.GetVolume().GetVolume().GetSizeBytes() != 3*ops.MiB {
+	if err != nil || v.GetVolume().GetVolume().GetSizeBytes() != 3*resource.MiB {
 		t.Errorf("boot disk: %v, %v", v, err)
 	}
 	w.agents()
@@ -176,7 +176,7 @@ func TestMachines(t *testing.T) {
 		"KVM": {connect.CodeResourceExhausted, func(r *argonv1.CreateMachineRequest) {
 			r.Name, r.Spec.Ports, r.Spec.Acceleration = "x", nil, argonv1.Acceleration_ACCELERATION_KVM
 		}},
-		"too small for image": {connect.CodeInvalidArgument, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports, r.DiskBytes = "x", nil, ops.MiB }},
+		"too small for image": {connect.CodeInvalidArgument, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports, r.DiskBytes = "x", nil, resource.MiB }},
 		"server a for API":    {connect.CodeFailedPrecondition, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports = "x", ports(7440, 1) }},
 	} {
 		_, err := create(c.change)
@@ -213,7 +213,7 @@ func second[T any](_ T, err error) error { return err }
 func TestKeepVolumes(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "db", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}, Stopped: true})
 	w.must(err)
@@ -228,9 +228,9 @@ func TestKeepVolumes(t *testing.T) {
 func TestConcurrentClaims(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
 	w.must(err)
-	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(ops.MiB))
+	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(resource.MiB))
 	w.must(err)
 	for what, req := range map[string]func(i int) *argonv1.CreateMachineRequest{
 		"volume": func(i int) *argonv1.CreateMachineRequest {
@@ -329,10 +329,10 @@ func (p onePeer) Machines(serverID string) (argonv1connect.MachineServiceClient,
 
 func TestConsoleOfAnotherServer(t *testing.T) {
 	w := newFixture(t)
-	there := *w.parts
+	there := *w.env
 	there.ServerID = "B"
-	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
-	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
+	b := &fixture{t: t, local: &fakeLocal{env: &there}}
+	b.serve(ForSocket(New(b.local, w.env.Log).Handler()))
 	w.setPeers(onePeer{machines: b.machines})
 	echo(t, w.console("B"))
 }
@@ -361,8 +361,8 @@ func TestConsoleUnavailable(t *testing.T) {
 
 func TestEvents(t *testing.T) {
 	w := newFixture(t)
-	w.parts.RecordEvent(t.Context(), argonv1.Severity_SEVERITY_INFO, "machine", "M", "web", "machine-started", "started")
-	w.parts.RecordEvent(t.Context(), argonv1.Severity_SEVERITY_INFO, "server", "A", "a", "server-returned", "back")
+	w.env.RecordEvent(t.Context(), argonv1.Severity_SEVERITY_INFO, "machine", "M", "web", "machine-started", "started")
+	w.env.RecordEvent(t.Context(), argonv1.Severity_SEVERITY_INFO, "server", "A", "a", "server-returned", "back")
 	list, err := call(t, w.events.ListEvents, &argonv1.ListEventsRequest{Kind: "machine"})
 	if err != nil || len(list.GetEvents()) != 1 || list.GetEvents()[0].GetReason() != "machine-started" {
 		t.Errorf("got %v, %v", list, err)
@@ -370,7 +370,7 @@ func TestEvents(t *testing.T) {
 	stream, err := w.events.WatchEvents(t.Context(), &argonv1.WatchEventsRequest{Backlog: 1})
 	w.must(err)
 	defer stream.Close()
-	w.parts.RecordEvent(t.Context(), argonv1.Severity_SEVERITY_INFO, "image", "I", "x", "image-imported", "new")
+	w.env.RecordEvent(t.Context(), argonv1.Severity_SEVERITY_INFO, "image", "I", "x", "image-imported", "new")
 	for _, want := range []string{"server-returned", "image-imported"} {
 		if !stream.Receive() || stream.Msg().GetEvent().GetReason() != want {
 			t.Errorf("got %v, %v, want %s", stream.Msg(), stream.Err(), want)
@@ -382,14 +382,14 @@ func TestEvents(t *testing.T) {
 func TestNoQuorum(t *testing.T) {
 	w := newFixture(t)
 	w.etcd.Stop()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: resource.MiB})
 	wantError(t, err, connect.CodeUnavailable, "no quorum")
 	status, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
 	if err != nil || status.GetState() != argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM || len(status.GetServers()) != 2 {
 		t.Errorf("status: %v, %v", status, err)
 	}
 	w.etcd.Start()
-	_, err = w.parts.Await(t.Context(), func(*catalog.State) bool { return true })
+	_, err = w.env.Await(t.Context(), func(*catalog.State) bool { return true })
 	wantError(t, err, 0, "")
 }
 
@@ -424,7 +424,7 @@ func TestServersAreRemovedOneByOne(t *testing.T) {
 		var txns [2]*catalog.Txn
 		for i, name := range pair {
 			txns[i] = w.store.Txn()
-			w.must(serverops.PlanServerRemoval(st, txns[i], &argonv1.RemoveServerRequest{Name: name}))
+			w.must(servers.PlanServerRemoval(st, txns[i], &argonv1.RemoveServerRequest{Name: name}))
 		}
 		w.must(txns[0].Commit(t.Context()))
 		if err := txns[1].Commit(t.Context()); err == nil {

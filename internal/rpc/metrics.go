@@ -9,7 +9,7 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // This file serves the plain HTTP endpoints for monitoring systems and profilers.
@@ -35,8 +35,8 @@ func (a *API) profiles() http.Handler {
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if c := ops.CallerFrom(r.Context()); c.Kind != ops.Admin || c.By != nil {
-			a.writeHTTPError(w, r, ops.Errorf(ops.ReasonNotAllowed, "pprof profiles are read only through the server's own unix socket"))
+		if c := resource.CallerFrom(r.Context()); c.Kind != resource.Admin || c.By != nil {
+			a.writeHTTPError(w, r, resource.Errorf(resource.ReasonNotAllowed, "pprof profiles are read only through the server's own unix socket"))
 			return
 		}
 		mux.ServeHTTP(w, r)

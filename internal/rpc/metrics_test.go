@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // Metrics are available to API callers and metrics-only clients. Profiles are available only to the
@@ -20,20 +20,20 @@ func TestMetricsAndProfileAccess(t *testing.T) {
 	w.addClient("5", "alice")
 	w.addClient("6", "prometheus")
 	w.must(w.view.Sync(t.Context()))
-	h := New(w.local, w.parts.Log).Handler()
+	h := New(w.local, w.env.Log).Handler()
 	for _, c := range []struct {
-		caller            ops.Caller
+		caller            resource.Caller
 		metrics, profiles int
 	}{
-		{ops.Caller{Kind: ops.Admin}, http.StatusOK, http.StatusOK},
-		{ops.Caller{Kind: ops.Client, ID: "alice", Serial: "5"}, http.StatusOK, http.StatusForbidden},
-		{ops.Caller{Kind: ops.Monitor, ID: "prometheus", Serial: "6"}, http.StatusOK, http.StatusForbidden},
-		{ops.Caller{Kind: ops.Monitor, ID: "old", Serial: "7"}, http.StatusForbidden, http.StatusForbidden},
-		{ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}, http.StatusOK, http.StatusForbidden},
-		{ops.Caller{}, http.StatusUnauthorized, http.StatusUnauthorized},
+		{resource.Caller{Kind: resource.Admin}, http.StatusOK, http.StatusOK},
+		{resource.Caller{Kind: resource.Client, ID: "alice", Serial: "5"}, http.StatusOK, http.StatusForbidden},
+		{resource.Caller{Kind: resource.Monitor, ID: "prometheus", Serial: "6"}, http.StatusOK, http.StatusForbidden},
+		{resource.Caller{Kind: resource.Monitor, ID: "old", Serial: "7"}, http.StatusForbidden, http.StatusForbidden},
+		{resource.Caller{Kind: resource.Server, ID: "B", Serial: "1"}, http.StatusOK, http.StatusForbidden},
+		{resource.Caller{}, http.StatusUnauthorized, http.StatusUnauthorized},
 	} {
 		for path, want := range map[string]int{metricsPath: c.metrics, "/debug/pprof/": c.profiles, "/debug/pprof/goroutine": c.profiles, "/debug/pprof/symbol": c.profiles} {
-			r := httptest.NewRequestWithContext(ops.WithCaller(t.Context(), c.caller), http.MethodGet, path, nil)
+			r := httptest.NewRequestWithContext(resource.WithCaller(t.Context(), c.caller), http.MethodGet, path, nil)
 			answer := httptest.NewRecorder()
 			h.ServeHTTP(answer, r)
 			if answer.Code != want {

@@ -12,8 +12,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/networks"
 )
 
 func overlay(subnets ...string) *argonv1.NetworkSpec {
@@ -37,7 +37,7 @@ func machineInNetworks(name string, networks ...string) *argonv1.CreateMachineRe
 
 func TestNetworks(t *testing.T) {
 	w := newFixture(t)
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	create := func(name string, spec *argonv1.NetworkSpec) (*argonv1.Network, error) {
 		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: spec})
@@ -51,7 +51,7 @@ func TestNetworks(t *testing.T) {
 		w.must(err)
 	}
 	setNetworkSupport(false)
-	if _, err := create("early", nil); reasonOf(err) != ops.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
+	if _, err := create("early", nil); reasonOf(err) != resource.ReasonUnsuitable || !strings.Contains(err.Error(), "server b ") {
 		t.Errorf("create a network while a server lacks network support: %v", err)
 	}
 	setNetworkSupport(true)
@@ -59,7 +59,7 @@ func TestNetworks(t *testing.T) {
 	w.must(err)
 	small, err := create("small", overlay("192.168.7.0/29"))
 	w.must(err)
-	if p := record.Subnets(free); len(p) != 2 || p[0].Bits() != networkops.PoolBits || !networkops.Pool.Contains(p[0].Addr()) || p[1].Bits() != 64 || !p[1].Addr().IsPrivate() || free.GetVni() == small.GetVni() {
+	if p := record.Subnets(free); len(p) != 2 || p[0].Bits() != networks.PoolBits || !networks.Pool.Contains(p[0].Addr()) || p[1].Bits() != 64 || !p[1].Addr().IsPrivate() || free.GetVni() == small.GetVni() {
 		t.Errorf("network with default subnets: %v; next network: %v", free, small)
 	}
 	_, err = create("both", overlay("fd12:3456::/64", "192.168.8.0/24"))
@@ -67,14 +67,14 @@ func TestNetworks(t *testing.T) {
 	_, err = create("later", overlay("fd12:3457::/64"))
 	w.must(err)
 	for text, want := range map[string]argonv1.ErrorReason{
-		"192.168.0.0/16": ops.ReasonInUse, "127.0.0.0/8": ops.ReasonInvalid, "shop": ops.ReasonInvalid, "192.168.7.1/29": ops.ReasonInvalid,
-		"fd12::/16": ops.ReasonInvalid, "fd12:3456::/48": ops.ReasonInUse, "fe80::/64": ops.ReasonInvalid, "fd13::/64,fd14::/64": ops.ReasonInvalid, "10.3.0.0/24,10.4.0.0/24": ops.ReasonInvalid,
+		"192.168.0.0/16": resource.ReasonInUse, "127.0.0.0/8": resource.ReasonInvalid, "shop": resource.ReasonInvalid, "192.168.7.1/29": resource.ReasonInvalid,
+		"fd12::/16": resource.ReasonInvalid, "fd12:3456::/48": resource.ReasonInUse, "fe80::/64": resource.ReasonInvalid, "fd13::/64,fd14::/64": resource.ReasonInvalid, "10.3.0.0/24,10.4.0.0/24": resource.ReasonInvalid,
 	} {
 		if _, err := create("other", overlay(strings.Split(text, ",")...)); reasonOf(err) != want {
 			t.Errorf("a network with subnet %s: %v, want %v", text, err, want)
 		}
 	}
-	if _, err := create("small", nil); reasonOf(err) != ops.ReasonExists {
+	if _, err := create("small", nil); reasonOf(err) != resource.ReasonExists {
 		t.Errorf("duplicate name: %v", err)
 	}
 
@@ -94,13 +94,13 @@ func TestNetworks(t *testing.T) {
 		req  *argonv1.CreateMachineRequest
 		want argonv1.ErrorReason
 	}{
-		"duplicate address":            {machineInNetworks("bad", "small=192.168.7.4"), ops.ReasonInUse},
-		"address outside the subnet":   {machineInNetworks("bad", "small=192.168.8.4"), ops.ReasonInvalid},
-		"gateway address":              {machineInNetworks("bad", "small=192.168.7.1"), ops.ReasonInvalid},
-		"invalid address":              {machineInNetworks("bad", "small=me"), ops.ReasonInvalid},
-		"an address without a network": {machineInNetworks("bad", "=192.168.7.4"), ops.ReasonInvalid},
-		"duplicate network":            {machineInNetworks("bad", "free", "free"), ops.ReasonInvalid},
-		"unknown network":              {machineInNetworks("bad", "none"), ops.ReasonNotFound},
+		"duplicate address":            {machineInNetworks("bad", "small=192.168.7.4"), resource.ReasonInUse},
+		"address outside the subnet":   {machineInNetworks("bad", "small=192.168.8.4"), resource.ReasonInvalid},
+		"gateway address":              {machineInNetworks("bad", "small=192.168.7.1"), resource.ReasonInvalid},
+		"invalid address":              {machineInNetworks("bad", "small=me"), resource.ReasonInvalid},
+		"an address without a network": {machineInNetworks("bad", "=192.168.7.4"), resource.ReasonInvalid},
+		"duplicate network":            {machineInNetworks("bad", "free", "free"), resource.ReasonInvalid},
+		"unknown network":              {machineInNetworks("bad", "none"), resource.ReasonNotFound},
 	} {
 		if _, err := call(t, w.machines.CreateMachine, tc.req); reasonOf(err) != tc.want {
 			t.Errorf("%s: %v, want %v", what, err, tc.want)
@@ -118,7 +118,7 @@ func TestNetworks(t *testing.T) {
 	all.Wait()
 	none := 0
 	for _, err := range errs {
-		if reasonOf(err) == ops.ReasonTooMany {
+		if reasonOf(err) == resource.ReasonTooMany {
 			none++
 		} else if err != nil {
 			t.Errorf("concurrent CreateMachine: %v", err)
@@ -135,7 +135,7 @@ func TestNetworks(t *testing.T) {
 	}
 
 	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "free"})
-	if reasonOf(err) != ops.ReasonInUse || !strings.Contains(err.Error(), "machine first is still attached") {
+	if reasonOf(err) != resource.ReasonInUse || !strings.Contains(err.Error(), "machine first is still attached") {
 		t.Errorf("remove a network in use: %v", err)
 	}
 	_, err = create("empty", overlay("172.16.0.0/16"))
@@ -179,7 +179,7 @@ func (w *fixture) checkNetworkChanges(was *argonv1.Machine, stays string) {
 	}
 	_, err = call(w.t, w.machines.CreateMachine, machineInNetworks("second", "small=192.168.7.4"))
 	w.must(err) // the address was released
-	if _, err := set("small=192.168.7.4", "free"); reasonOf(err) != ops.ReasonInUse {
+	if _, err := set("small=192.168.7.4", "free"); reasonOf(err) != resource.ReasonInUse {
 		w.t.Errorf("request an address that another machine now has: %v", err)
 	}
 	_, err = call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "second", Spec: machineInNetworks("second", "").GetSpec()})

@@ -8,10 +8,10 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
-type panickingMembers struct{ ops.Members }
+type panickingMembers struct{ resource.Members }
 
 func (panickingMembers) LeaderID(context.Context) string { panic("injected") }
 
@@ -19,7 +19,7 @@ func (panickingMembers) Backup(context.Context, bool, func([]byte) error) error 
 
 func TestPanicFailsOnlyItsCall(t *testing.T) {
 	w := newFixture(t)
-	w.parts.Members = panickingMembers{w.parts.Members}
+	w.env.Members = panickingMembers{w.env.Members}
 	_, unary := w.cluster.Status(t.Context(), &argonv1.StatusRequest{})
 	stream, err := w.cluster.BackupCluster(t.Context(), &argonv1.BackupClusterRequest{})
 	w.must(err)

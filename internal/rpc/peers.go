@@ -10,7 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // forwarded is the header that marks a call as forwarded. Its value is the forwarding server's ID.
@@ -29,17 +29,17 @@ type Peers interface {
 	API(serverID string) (base *url.URL, transport http.RoundTripper, err error)
 }
 
-// ForwardTo returns an ops.Peers that forwards operations to other servers. The second argument is
+// ForwardTo returns an resource.Peers that forwards operations to other servers. The second argument is
 // the ID of the forwarding server.
-func ForwardTo(peers Peers, self string) ops.Peers { return peerClient{peers, self} }
+func ForwardTo(peers Peers, self string) resource.Peers { return peerClient{peers, self} }
 
-// peerClient implements ops.Peers with Connect clients.
+// peerClient implements resource.Peers with Connect clients.
 type peerClient struct {
 	peers Peers
 	self  string
 }
 
-func (p peerClient) Machines(serverID string) (ops.MachinePeer, error) {
+func (p peerClient) Machines(serverID string) (resource.MachinePeer, error) {
 	client, err := p.peers.Machines(serverID)
 	if err != nil {
 		return nil, fromConnect(err)
@@ -47,7 +47,7 @@ func (p peerClient) Machines(serverID string) (ops.MachinePeer, error) {
 	return remoteMachines{p.self, client}, nil
 }
 
-func (p peerClient) Apps(serverID string) (ops.AppPeer, error) {
+func (p peerClient) Apps(serverID string) (resource.AppPeer, error) {
 	client, err := p.peers.Apps(serverID)
 	if err != nil {
 		return nil, fromConnect(err)
@@ -55,7 +55,7 @@ func (p peerClient) Apps(serverID string) (ops.AppPeer, error) {
 	return remoteApps{p.self, client}, nil
 }
 
-func (p peerClient) Volumes(serverID string) (ops.VolumePeer, error) {
+func (p peerClient) Volumes(serverID string) (resource.VolumePeer, error) {
 	client, err := p.peers.Volumes(serverID)
 	if err != nil {
 		return nil, fromConnect(err)
@@ -63,7 +63,7 @@ func (p peerClient) Volumes(serverID string) (ops.VolumePeer, error) {
 	return remoteVolumes{p.self, client}, nil
 }
 
-func (p peerClient) Servers(serverID string) (ops.ServerPeer, error) {
+func (p peerClient) Servers(serverID string) (resource.ServerPeer, error) {
 	client, err := p.peers.Servers(serverID)
 	if err != nil {
 		return nil, fromConnect(err)
@@ -71,7 +71,7 @@ func (p peerClient) Servers(serverID string) (ops.ServerPeer, error) {
 	return remoteServers{p.self, client}, nil
 }
 
-func (p peerClient) Images(serverID string) (ops.ImagePeer, error) {
+func (p peerClient) Images(serverID string) (resource.ImagePeer, error) {
 	client, err := p.peers.Images(serverID)
 	if err != nil {
 		return nil, fromConnect(err)
@@ -79,7 +79,7 @@ func (p peerClient) Images(serverID string) (ops.ImagePeer, error) {
 	return remoteImages{p.self, client}, nil
 }
 
-func (p peerClient) Backups(serverID string) (ops.BackupPeer, error) {
+func (p peerClient) Backups(serverID string) (resource.BackupPeer, error) {
 	client, err := p.peers.Backups(serverID)
 	if err != nil {
 		return nil, fromConnect(err)
@@ -87,7 +87,7 @@ func (p peerClient) Backups(serverID string) (ops.BackupPeer, error) {
 	return remoteBackups{p.self, client}, nil
 }
 
-// remoteBackups implements ops.BackupPeer.
+// remoteBackups implements resource.BackupPeer.
 type remoteBackups struct {
 	self   string
 	client argonv1connect.BackupServiceClient
@@ -109,25 +109,25 @@ func (r remoteBackups) ReadRestore(ctx context.Context, req *argonv1.ReadRestore
 	return forwardUnary(ctx, r.self, req, r.client.ReadRestore)
 }
 
-// remoteMachines implements ops.MachinePeer.
+// remoteMachines implements resource.MachinePeer.
 type remoteMachines struct {
 	self   string
 	client argonv1connect.MachineServiceClient
 }
 
-func (r remoteMachines) Console(ctx context.Context) (ops.PeerStream[argonv1.ConsoleRequest, argonv1.ConsoleResponse], error) {
+func (r remoteMachines) Console(ctx context.Context) (resource.PeerStream[argonv1.ConsoleRequest, argonv1.ConsoleResponse], error) {
 	return forwardBidiStream(ctx, r.self, r.client.Console)
 }
 
-func (r remoteMachines) Display(ctx context.Context) (ops.PeerStream[argonv1.DisplayRequest, argonv1.DisplayResponse], error) {
+func (r remoteMachines) Display(ctx context.Context) (resource.PeerStream[argonv1.DisplayRequest, argonv1.DisplayResponse], error) {
 	return forwardBidiStream(ctx, r.self, r.client.Display)
 }
 
-func (r remoteMachines) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest) (ops.PeerResponses[argonv1.ScreenshotResponse], error) {
+func (r remoteMachines) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest) (resource.PeerResponses[argonv1.ScreenshotResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.Screenshot)
 }
 
-func (r remoteMachines) QuiesceMachine(ctx context.Context, req *argonv1.QuiesceMachineRequest) (ops.PeerResponses[argonv1.QuiesceMachineResponse], error) {
+func (r remoteMachines) QuiesceMachine(ctx context.Context, req *argonv1.QuiesceMachineRequest) (resource.PeerResponses[argonv1.QuiesceMachineResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.QuiesceMachine)
 }
 
@@ -139,41 +139,41 @@ func (r remoteMachines) ReadConsoleLog(ctx context.Context, req *argonv1.ReadCon
 	return forwardUnary(ctx, r.self, req, r.client.ReadConsoleLog)
 }
 
-// remoteApps implements ops.AppPeer.
+// remoteApps implements resource.AppPeer.
 type remoteApps struct {
 	self   string
 	client argonv1connect.AppServiceClient
 }
 
-func (r remoteApps) ExecInApp(ctx context.Context) (ops.PeerStream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse], error) {
+func (r remoteApps) ExecInApp(ctx context.Context) (resource.PeerStream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse], error) {
 	return forwardBidiStream(ctx, r.self, r.client.ExecInApp)
 }
 
-func (r remoteApps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest) (ops.PeerResponses[argonv1.ReadAppLogResponse], error) {
+func (r remoteApps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest) (resource.PeerResponses[argonv1.ReadAppLogResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.ReadAppLog)
 }
 
-// remoteVolumes implements ops.VolumePeer.
+// remoteVolumes implements resource.VolumePeer.
 type remoteVolumes struct {
 	self   string
 	client argonv1connect.VolumeServiceClient
 }
 
-func (r remoteVolumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequest) (ops.PeerResponses[argonv1.ExportVolumeResponse], error) {
+func (r remoteVolumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequest) (resource.PeerResponses[argonv1.ExportVolumeResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.ExportVolume)
 }
 
-// remoteServers implements ops.ServerPeer.
+// remoteServers implements resource.ServerPeer.
 type remoteServers struct {
 	self   string
 	client argonv1connect.ServerServiceClient
 }
 
-func (r remoteServers) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest) (ops.PeerResponses[argonv1.ReadLogResponse], error) {
+func (r remoteServers) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest) (resource.PeerResponses[argonv1.ReadLogResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.ReadLog)
 }
 
-func (r remoteServers) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest) (ops.PeerResponses[argonv1.DiagnoseResponse], error) {
+func (r remoteServers) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest) (resource.PeerResponses[argonv1.DiagnoseResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.Diagnose)
 }
 
@@ -199,13 +199,13 @@ func (r remoteServers) GetHostResources(
 	return forwardUnary(ctx, r.self, req, r.client.GetHostResources)
 }
 
-// remoteImages implements ops.ImagePeer.
+// remoteImages implements resource.ImagePeer.
 type remoteImages struct {
 	self   string
 	client argonv1connect.ImageServiceClient
 }
 
-func (r remoteImages) FetchImage(ctx context.Context, req *argonv1.FetchImageRequest) (ops.PeerResponses[argonv1.FetchImageResponse], error) {
+func (r remoteImages) FetchImage(ctx context.Context, req *argonv1.FetchImageRequest) (resource.PeerResponses[argonv1.FetchImageResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.FetchImage)
 }
 
@@ -216,7 +216,7 @@ func (r remoteImages) CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBoo
 // setForwarded marks a call as forwarded, and keeps the project and the pins of the original call.
 func setForwarded(ctx context.Context, header http.Header, self string) {
 	header.Set(forwarded, self)
-	header.Set(client.ProjectHeader, ops.ProjectFrom(ctx))
+	header.Set(client.ProjectHeader, resource.ProjectFrom(ctx))
 	writePins(ctx, header)
 }
 
@@ -235,7 +235,7 @@ func forwardUnary[Req, Res any](ctx context.Context, self string, m *Req, call f
 	return res, nil
 }
 
-func forwardServerStream[Req, Res any](ctx context.Context, self string, m *Req, call func(context.Context, *Req) (*connect.ServerStreamForClient[Res], error)) (ops.PeerResponses[Res], error) {
+func forwardServerStream[Req, Res any](ctx context.Context, self string, m *Req, call func(context.Context, *Req) (*connect.ServerStreamForClient[Res], error)) (resource.PeerResponses[Res], error) {
 	stream, err := call(forwarding(ctx, self), m)
 	if err != nil {
 		return nil, fromConnect(err)
@@ -245,7 +245,7 @@ func forwardServerStream[Req, Res any](ctx context.Context, self string, m *Req,
 
 func forwardBidiStream[Req, Res any](
 	ctx context.Context, self string, call func(context.Context) (*connect.BidiStreamForClientSimple[Req, Res], error),
-) (ops.PeerStream[Req, Res], error) {
+) (resource.PeerStream[Req, Res], error) {
 	stream, err := call(forwarding(ctx, self))
 	if err != nil {
 		return nil, fromConnect(err)
@@ -253,14 +253,14 @@ func forwardBidiStream[Req, Res any](
 	return remoteStream[Req, Res]{stream}, nil
 }
 
-// remoteResponses implements ops.PeerResponses.
+// remoteResponses implements resource.PeerResponses.
 type remoteResponses[Res any] struct {
 	*connect.ServerStreamForClient[Res]
 }
 
 func (r remoteResponses[Res]) Err() error { return fromConnect(r.ServerStreamForClient.Err()) }
 
-// remoteStream implements ops.PeerStream.
+// remoteStream implements resource.PeerStream.
 type remoteStream[Req, Res any] struct {
 	*connect.BidiStreamForClientSimple[Req, Res]
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/authn"
-	"github.com/argon-cluster/argon/internal/control/authz"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/auth/authn"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // This file enforces the permission that each RPC declares in its proto (docs/decisions/0067).
@@ -72,67 +72,67 @@ func takesProject(perm *argonv1.Permission) bool {
 // authorize returns an error unless the caller may call the procedure. Access to the specific
 // object is checked later by authorizeObject, once the request has been read.
 func (a *API) authorize(ctx context.Context, procedure string) error {
-	c, perm := ops.CallerFrom(ctx), permissionOf(procedure)
+	c, perm := resource.CallerFrom(ctx), permissionOf(procedure)
 	switch {
 	case perm == nil:
-		return ops.Errorf(ops.ReasonNotAllowed, "RPC %.100q is denied because it declares no permission", procedure)
+		return resource.Errorf(resource.ReasonNotAllowed, "RPC %.100q is denied because it declares no permission", procedure)
 	case procedure == argonv1connect.ServerServiceIntroduceProcedure:
 		return a.authorizeIntroduction(c) // must work without the catalog
 	}
 	if err := checkAudience(c, perm); err != nil {
 		return err
 	}
-	_, namesProject := ops.RequestedProject(ctx)
-	if c.By == nil && (perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE || c.Kind == ops.Admin && !namesProject) {
+	_, namesProject := resource.RequestedProject(ctx)
+	if c.By == nil && (perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE || c.Kind == resource.Admin && !namesProject) {
 		return nil // The handler verifies the credential in the request, and the admin socket always works.
 	}
-	if a.local.Parts() == nil && c.Kind != ops.Server && c.By == nil && worksWithoutCatalog(c, procedure) {
+	if a.local.Env() == nil && c.Kind != resource.Server && c.By == nil && worksWithoutCatalog(c, procedure) {
 		return nil
 	}
-	return a.confirmDenial(ctx, func(p *ops.Parts, st *catalog.State) error {
+	return a.confirmDenial(ctx, func(env *resource.Env, st *catalog.State) error {
 		if c.Server() != nil {
-			if err := checkServer(st, c, perm); err != nil || c.Kind == ops.Server || perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE {
+			if err := checkServer(st, c, perm); err != nil || c.Kind == resource.Server || perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE {
 				return err
 			}
 		}
-		return cmp.Or(checkCredential(st, c, p.Now()), checkRole(ctx, st, perm), checkProject(st, perm))
+		return cmp.Or(checkCredential(st, c, env.Now()), checkRole(ctx, st, perm), checkProject(st, perm))
 	})
 }
 
 // worksWithoutCatalog reports whether a call is allowed while this server is waiting for a quorum
 // and knows no roles. Its status and metrics say nothing about any project then.
-func worksWithoutCatalog(c ops.Caller, procedure string) bool {
-	return c.Kind == ops.Admin || procedure == argonv1connect.ClusterServiceStatusProcedure || procedure == metricsPath
+func worksWithoutCatalog(c resource.Caller, procedure string) bool {
+	return c.Kind == resource.Admin || procedure == argonv1connect.ClusterServiceStatusProcedure || procedure == metricsPath
 }
 
 // confirmDenial runs a check on the cached catalog. The cache may not yet have a new server, session
 // or role, so a denial is confirmed against the current catalog.
-func (a *API) confirmDenial(ctx context.Context, check func(*ops.Parts, *catalog.State) error) error {
-	p, err := a.parts()
-	if err != nil || check(p, p.CachedState(ctx)) == nil {
+func (a *API) confirmDenial(ctx context.Context, check func(*resource.Env, *catalog.State) error) error {
+	env, err := a.env()
+	if err != nil || check(env, env.CachedState(ctx)) == nil {
 		return err
 	}
-	st, err := p.CurrentState(ctx)
+	st, err := env.CurrentState(ctx)
 	if err != nil {
 		return err
 	}
-	return check(p, st)
+	return check(env, st)
 }
 
 // checkAudience returns an error unless the permission grants access to this kind of caller, such
 // as an administrator, an API client or a server.
-func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
+func checkAudience(c resource.Caller, perm *argonv1.Permission) error {
 	switch audience := perm.GetAudience(); {
 	case audience == argonv1.Audience_AUDIENCE_ANYONE:
 		return nil
-	case audience == argonv1.Audience_AUDIENCE_ADMIN_SOCKET && (c.Kind != ops.Admin || c.By != nil):
-		return ops.Errorf(ops.ReasonNotAllowed, "this call is accepted only on the server's own unix socket: run the command on that server")
-	case c.Kind == ops.Anonymous || c.Kind > ops.Bearer:
+	case audience == argonv1.Audience_AUDIENCE_ADMIN_SOCKET && (c.Kind != resource.Admin || c.By != nil):
+		return resource.Errorf(resource.ReasonNotAllowed, "this call is accepted only on the server's own unix socket: run the command on that server")
+	case c.Kind == resource.Anonymous || c.Kind > resource.Bearer:
 		return errNoCertificate()
-	case audience == argonv1.Audience_AUDIENCE_SERVERS && (c.Kind != ops.Server || c.By != nil):
-		return ops.Errorf(ops.ReasonNotAllowed, "only servers of the cluster may make this call")
-	case c.Kind == ops.Monitor && perm.GetResource() != "metrics":
-		return ops.Errorf(ops.ReasonNotAllowed, "the certificate of %s is valid only for %s", c.ID, metricsPath)
+	case audience == argonv1.Audience_AUDIENCE_SERVERS && (c.Kind != resource.Server || c.By != nil):
+		return resource.Errorf(resource.ReasonNotAllowed, "only servers of the cluster may make this call")
+	case c.Kind == resource.Monitor && perm.GetResource() != "metrics":
+		return resource.Errorf(resource.ReasonNotAllowed, "the certificate of %s is valid only for %s", c.ID, metricsPath)
 	}
 	return nil
 }
@@ -140,12 +140,12 @@ func checkAudience(c ops.Caller, perm *argonv1.Permission) error {
 // authorizeIntroduction authorizes the Introduce RPC, with which servers exchange their addresses.
 // It allows the call even while the catalog is unreadable, because servers need the RPC in exactly
 // that situation. It rejects a server that is known to have been removed.
-func (a *API) authorizeIntroduction(c ops.Caller) error {
-	if c.Kind != ops.Server || c.By != nil {
-		return ops.Errorf(ops.ReasonNotAllowed, "only servers may call the Introduce RPC")
+func (a *API) authorizeIntroduction(c resource.Caller) error {
+	if c.Kind != resource.Server || c.By != nil {
+		return resource.Errorf(resource.ReasonNotAllowed, "only servers may call the Introduce RPC")
 	}
-	if p := a.local.Parts(); p != nil {
-		if st := p.View.State(); st != nil && !stillKnown(st, c) {
+	if env := a.local.Env(); env != nil {
+		if st := env.View.State(); st != nil && !stillKnown(st, c) {
 			return errRemovedServer(c.ID)
 		}
 	}
@@ -154,20 +154,20 @@ func (a *API) authorizeIntroduction(c ops.Caller) error {
 
 // checkCredential returns an error unless the caller's certificate or token, and its user, are still
 // valid.
-func checkCredential(st *catalog.State, c ops.Caller, now time.Time) error {
-	active := authz.Active(st, ops.UserOf(st, c))
+func checkCredential(st *catalog.State, c resource.Caller, now time.Time) error {
+	active := authz.Active(st, resource.UserOf(st, c))
 	switch c.Kind {
-	case ops.Bearer:
+	case resource.Bearer:
 		if r := st.Credentials.Get(c.ID); !active || authn.Expired(r, now) || r.GetType() == argonv1.CredentialType_CREDENTIAL_TYPE_LOGIN_LINK {
-			return ops.Errorf(ops.ReasonBadCredential, "the session or API token has expired or was revoked").
-				Suggest(ops.Remedy(ops.ActionLogIn, "session", ""))
+			return resource.Errorf(resource.ReasonBadCredential, "the session or API token has expired or was revoked").
+				Suggest(resource.Remedy(resource.ActionLogIn, "session", ""))
 		}
-	case ops.Client, ops.Monitor:
+	case resource.Client, resource.Monitor:
 		// Only the record says whose certificate this is, so a certificate without one is refused.
 		if r := st.Clients.Get(c.Serial); r == nil || r.GetRevoked() != nil {
-			return ops.Errorf(ops.ReasonNotAllowed, "the certificate of client %s was revoked", c.ID).Suggest(ops.Remedy(ops.ActionCreate, "client", ""))
+			return resource.Errorf(resource.ReasonNotAllowed, "the certificate of client %s was revoked", c.ID).Suggest(resource.Remedy(resource.ActionCreate, "client", ""))
 		} else if r.GetUserId() != "" && !active {
-			return ops.Errorf(ops.ReasonNotAllowed, "user %s is disabled", r.GetUser())
+			return resource.Errorf(resource.ReasonNotAllowed, "user %s is disabled", r.GetUser())
 		}
 	}
 	return nil
@@ -176,28 +176,28 @@ func checkCredential(st *catalog.State, c ops.Caller, now time.Time) error {
 // checkRole returns an error unless the caller has the role that an RPC requires. The error is the
 // same whether or not the project exists.
 func checkRole(ctx context.Context, st *catalog.State, perm *argonv1.Permission) error {
-	c, rights := ops.CallerFrom(ctx), ops.RightsOf(ctx, st)
-	if c.Kind == ops.Monitor || rights.Permits(perm, st.Project()) { // checkAudience limits a monitor.
+	c, rights := resource.CallerFrom(ctx), resource.RightsOf(ctx, st)
+	if c.Kind == resource.Monitor || rights.Permits(perm, st.Project()) { // checkAudience limits a monitor.
 		return nil
 	}
-	who, role := ops.CallerName(st, "", c), record.FormatEnum(perm.GetRole())
+	who, role := resource.CallerName(st, "", c), record.FormatEnum(perm.GetRole())
 	switch {
 	case rights.Highest() == authz.None:
-		return ops.Errorf(ops.ReasonNotAllowed, "%s has no role yet: ask an admin to grant one", who)
+		return resource.Errorf(resource.ReasonNotAllowed, "%s has no role yet: ask an admin to grant one", who)
 	case perm.GetScope() == argonv1.AccessScope_ACCESS_SCOPE_PROJECT:
-		return ops.Errorf(ops.ReasonNotAllowed, "%s needs the %s role in project %s", who, role, record.ProjectName(st.Project())).
-			Suggest(ops.Remedy(ops.ActionList, catalog.KindProject, ""))
+		return resource.Errorf(resource.ReasonNotAllowed, "%s needs the %s role in project %s", who, role, record.ProjectName(st.Project())).
+			Suggest(resource.Remedy(resource.ActionList, catalog.KindProject, ""))
 	case perm.GetScope() == argonv1.AccessScope_ACCESS_SCOPE_ANY_PROJECT:
-		return ops.Errorf(ops.ReasonNotAllowed, "%s needs the %s role", who, role)
+		return resource.Errorf(resource.ReasonNotAllowed, "%s needs the %s role", who, role)
 	}
-	return ops.Errorf(ops.ReasonNotAllowed, "%s needs the %s role for the whole cluster", who, role)
+	return resource.Errorf(resource.ReasonNotAllowed, "%s needs the %s role for the whole cluster", who, role)
 }
 
 // checkProject returns an error if the project of a call does not exist. A server that holds only
 // part of the catalog has no projects, and leaves the check to the voter.
 func checkProject(st *catalog.State, perm *argonv1.Permission) error {
 	if actsOnProject(perm) && st.ScopeServerID == "" && st.ProjectByKey(st.Project()) == nil {
-		return ops.NotFound(catalog.KindProject, st.Project())
+		return resource.NotFound(catalog.KindProject, st.Project())
 	}
 	return nil
 }

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func TestEveryRPCDeclaresAPermission(t *testing.T) {
@@ -33,7 +33,7 @@ func TestEveryRPCDeclaresAPermission(t *testing.T) {
 
 func TestUndeclaredProcedureIsDenied(t *testing.T) {
 	api := New(&fakeLocal{}, nil)
-	ctx := ops.WithCaller(t.Context(), ops.Caller{Kind: ops.Admin})
+	ctx := resource.WithCaller(t.Context(), resource.Caller{Kind: resource.Admin})
 	for _, procedure := range []string{"/argon.v1.MachineService/GetEverything", "/argon.v1.Machine/meta", ""} {
 		wantError(t, api.authorize(ctx, procedure), connect.CodePermissionDenied, "declares no permission")
 	}

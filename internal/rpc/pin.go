@@ -13,10 +13,10 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
-// This file pins the objects that a call names (see ops.Pin), and carries pins in client.PinHeader.
+// This file pins the objects that a call names (see resource.Pin), and carries pins in client.PinHeader.
 
 // maxHeaderPins limits the pins that are read from one request.
 const maxHeaderPins = 64
@@ -26,7 +26,7 @@ func pinRequest(ctx context.Context, req any) context.Context {
 	perm := permissionOf(callInfo(ctx).Spec().Procedure)
 	objects := namedObjects(req.(proto.Message), perm)
 	if !actsOnProject(perm) { // The caller may have no role in the project.
-		objects = slices.DeleteFunc(objects, func(r ops.Resource) bool { return catalog.OwnedByProjects(r.Kind) })
+		objects = slices.DeleteFunc(objects, func(r resource.Object) bool { return catalog.OwnedByProjects(r.Kind) })
 	}
 	return pinAll(ctx, qualifySnapshots(objects), readPins(callInfo(ctx).RequestHeader()))
 }
@@ -38,18 +38,18 @@ func pinHeader(ctx context.Context, header http.Header) context.Context {
 }
 
 // pinAll pins the objects and the project of the call.
-func pinAll(ctx context.Context, objects []ops.Resource, ids map[ops.Resource]string) context.Context {
-	for _, r := range append(objects, ops.Resource{Kind: catalog.KindProject, Name: ops.ProjectFrom(ctx)}) {
-		ctx = ops.Pin(ctx, r.Kind, &argonv1.Meta{Name: r.Name, Id: ids[r]})
+func pinAll(ctx context.Context, objects []resource.Object, ids map[resource.Object]string) context.Context {
+	for _, r := range append(objects, resource.Object{Kind: catalog.KindProject, Name: resource.ProjectFrom(ctx)}) {
+		ctx = resource.Pin(ctx, r.Kind, &argonv1.Meta{Name: r.Name, Id: ids[r]})
 	}
 	return ctx
 }
 
 // namedObjects interprets each string in a request as a name. A pin of an unknown kind has no effect.
-func namedObjects(request proto.Message, perm *argonv1.Permission) (objects []ops.Resource) {
+func namedObjects(request proto.Message, perm *argonv1.Permission) (objects []resource.Object) {
 	for field, value := range request.ProtoReflect().Range {
 		if name, ok := value.Interface().(string); ok {
-			objects = append(objects, ops.Resource{Kind: kindNamedBy(field, perm), Name: name})
+			objects = append(objects, resource.Object{Kind: kindNamedBy(field, perm), Name: name})
 		}
 	}
 	return objects
@@ -70,7 +70,7 @@ func kindNamedBy(field protoreflect.FieldDescriptor, perm *argonv1.Permission) s
 	case "snapshot_volume":
 		return catalog.KindVolume
 	case "since":
-		return ops.KindSnapshot
+		return resource.KindSnapshot
 	case "on", "to_server":
 		return catalog.KindServer
 	case "target":
@@ -88,7 +88,7 @@ func namedResource(request protoreflect.Name, perm *argonv1.Permission) string {
 	case "CheckpointMachineRequest":
 		return catalog.KindMachine
 	case "RollBackRequest":
-		return ops.KindSnapshot
+		return resource.KindSnapshot
 	case "MountShareRequest", "UnmountShareRequest":
 		return catalog.KindApp
 	}
@@ -96,33 +96,33 @@ func namedResource(request protoreflect.Name, perm *argonv1.Permission) string {
 }
 
 // qualifySnapshots combines the names of snapshots with the volumes and machines among the objects.
-func qualifySnapshots(objects []ops.Resource) (qualified []ops.Resource) {
+func qualifySnapshots(objects []resource.Object) (qualified []resource.Object) {
 	for _, r := range objects {
-		if r.Kind != ops.KindSnapshot {
+		if r.Kind != resource.KindSnapshot {
 			qualified = append(qualified, r)
 			continue
 		}
 		for _, owner := range objects {
 			if owner.Kind == catalog.KindVolume || owner.Kind == catalog.KindMachine {
-				qualified = append(qualified, ops.SnapshotOf(owner, r.Name))
+				qualified = append(qualified, resource.SnapshotOf(owner, r.Name))
 			}
 		}
 	}
 	return qualified
 }
 
-func readPins(header http.Header) map[ops.Resource]string {
-	ids, values := map[ops.Resource]string{}, header.Values(client.PinHeader)
+func readPins(header http.Header) map[resource.Object]string {
+	ids, values := map[resource.Object]string{}, header.Values(client.PinHeader)
 	for _, value := range values[:min(len(values), maxHeaderPins)] {
 		object, id, _ := strings.Cut(value, "=")
 		kind, name, _ := strings.Cut(object, "/")
-		ids[ops.Resource{Kind: kind, Name: name}] = id
+		ids[resource.Object{Kind: kind, Name: name}] = id
 	}
 	return ids
 }
 
 func writePins(ctx context.Context, header http.Header) {
-	for r, id := range ops.PinnedIDs(ctx) {
+	for r, id := range resource.PinnedIDs(ctx) {
 		header.Add(client.PinHeader, r.Kind+"/"+r.Name+"="+id)
 	}
 }

@@ -17,8 +17,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/authz"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // replaceVolume renames a volume to "old", and gives its name to the volume "spare".
@@ -38,7 +38,7 @@ type gatedVolumes struct {
 	result     chan error
 }
 
-func (g *gatedVolumes) Connect(_ context.Context, id string) (ops.Connection, error) {
+func (g *gatedVolumes) Connect(_ context.Context, id string) (resource.Connection, error) {
 	g.connecting <- id
 	return fakeConnection{}, <-g.result
 }
@@ -47,7 +47,7 @@ func TestImportLeavesANamesakeAlone(t *testing.T) {
 	w := newTenants(t)
 	spare := w.addVolume("spare").get("id")
 	gate := &gatedVolumes{connecting: make(chan string), result: make(chan error)}
-	w.parts.Volumes = gate
+	w.env.Volumes = gate
 	type request = argonv1.ImportMachineRequest
 	stream := opened(w.machines.ImportMachine(t.Context()))
 	machine := &argonv1.CreateMachineRequest{Name: "m"}
@@ -55,7 +55,7 @@ func TestImportLeavesANamesakeAlone(t *testing.T) {
 	for range 2 {
 		file := &argonv1.ImportMachineRequest_File{Format: "raw"}
 		w.must(stream.Send(&request{Part: &argonv1.ImportMachineRequest_File_{File: file}}))
-		w.must(stream.Send(&request{Part: &argonv1.ImportMachineRequest_Data{Data: disk(ops.MiB)}}))
+		w.must(stream.Send(&request{Part: &argonv1.ImportMachineRequest_Data{Data: disk(resource.MiB)}}))
 	}
 	w.must(stream.CloseRequest())
 
@@ -79,15 +79,15 @@ func TestPinnedOperationDetectsAReplacement(t *testing.T) {
 	w := newTenants(t)
 	w.addVolume("spare")
 	read := w.addVolume("db")
-	ctx := ops.Pin(t.Context(), catalog.KindVolume, &argonv1.Meta{Name: "db"})
+	ctx := resource.Pin(t.Context(), catalog.KindVolume, &argonv1.Meta{Name: "db"})
 	nothing := func(*catalog.State, *catalog.Txn) error { return nil }
-	w.must(w.parts.Update(ctx, nothing))
+	w.must(w.env.Update(ctx, nothing))
 	w.replaceVolume("db")
 
-	if err := w.parts.Update(ctx, nothing); err == nil {
+	if err := w.env.Update(ctx, nothing); err == nil {
 		t.Error("a later step ran on the replacement")
 	}
-	w.must(w.parts.CleanUp(ctx, nothing))
+	w.must(w.env.CleanUp(ctx, nothing))
 	w.root.fails("was changed since", "RemoveVolume", `{"name": "db", "revision": %q}`, read.get("revision"))
 
 	peer := w.root.in("")
@@ -188,15 +188,15 @@ func TestWriteIsAdmittedAgainAfterItsProjectChanges(t *testing.T) {
 	w := newTenants(t)
 	w.root.in("shop").ok("CreateVolume", `{"name": "db", "sizeBytes": 1048576}`)
 	var once sync.Once
-	err := w.parts.Update(ops.WithProject(t.Context(), "shop"), func(st *catalog.State, txn *catalog.Txn) error {
+	err := w.env.Update(resource.WithProject(t.Context(), "shop"), func(st *catalog.State, txn *catalog.Txn) error {
 		once.Do(func() { w.root.ok("SetProject", `{"name": "shop", "spec": {"quota": {"storageBytes": 1048576}}}`) })
 		v := proto.CloneOf(catalog.Named(&st.Volumes, "db"))
 		v.SizeBytes *= 2
 		txn.Put(v)
 		return nil
 	})
-	var refusal *ops.Error
-	if !errors.As(err, &refusal) || refusal.Detail.GetReason() != ops.ReasonQuotaExceeded {
+	var refusal *resource.Error
+	if !errors.As(err, &refusal) || refusal.Detail.GetReason() != resource.ReasonQuotaExceeded {
 		t.Errorf("got %v, want a refusal by the quota that was set before the commit", err)
 	}
 }

@@ -9,18 +9,18 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
-	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 )
 
 func TestConcurrentImportsAreLimited(t *testing.T) {
 	w := newTenants(t)
-	w.parts.Imports = &peerlimit.Counter{}
-	w.parts.Imports.Acquire("shop", 8, 8)
+	w.env.Imports = &peerlimit.Counter{}
+	w.env.Imports.Acquire("shop", 8, 8)
 	editor := w.member("editor", authz.Editor, "shop")
 	editor.fails("too many imports", "ImportImage", `{"header": {"name": "a"}}`)
 	editor.fails("too many imports", "ImportVolume", `{"header": {"name": "a"}}`)
 	editor.fails("too many imports", "ImportMachine", `{"machine": {"name": "a"}}`)
-	w.parts.Imports.Release("shop", 1)
+	w.env.Imports.Release("shop", 1)
 	for range 2 { // The first import must release its place.
 		editor.fails("at least one disk", "ImportMachine", `{"machine": {"name": "a"}}`)
 	}

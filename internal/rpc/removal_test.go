@@ -10,12 +10,12 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func wantLosses(t *testing.T, err error, want ...string) {
 	t.Helper()
-	if d := client.DetailOf(err); d.GetReason() != ops.ReasonWouldLoseData || !slices.Equal(d.GetLosses(), want) {
+	if d := client.DetailOf(err); d.GetReason() != resource.ReasonWouldLoseData || !slices.Equal(d.GetLosses(), want) {
 		t.Fatalf("got %v with losses %q, want a refusal with %q", err, d.GetLosses(), want)
 	}
 }
@@ -59,11 +59,11 @@ func TestRemoveAppIsGuarded(t *testing.T) {
 	withKeys(w)
 	var has bool
 	var unknown error
-	w.parts.HasKeys = func(context.Context, string) (bool, error) { return has, unknown }
+	w.env.HasKeys = func(context.Context, string) (bool, error) { return has, unknown }
 	_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: busSpec(nil), DeletionProtection: true})
 	w.must(err)
 	_, err = call(t, w.apps.RemoveApp, &argonv1.RemoveAppRequest{Name: "app"})
-	if client.DetailOf(err).GetReason() != ops.ReasonProtected {
+	if client.DetailOf(err).GetReason() != resource.ReasonProtected {
 		t.Fatalf("removing a protected app: %v", err)
 	}
 	set, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "app", DeletionProtection: proto.Bool(false)})
@@ -85,11 +85,11 @@ func TestDeletionProtection(t *testing.T) {
 	w.agents()
 	wantProtected := func(kind string, err error) {
 		t.Helper()
-		if d := client.DetailOf(err); d.GetReason() != ops.ReasonProtected || d.GetKind() != kind {
+		if d := client.DetailOf(err); d.GetReason() != resource.ReasonProtected || d.GetKind() != kind {
 			t.Fatalf("got %v, want a refusal for a protected %s", err, kind)
 		}
 	}
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: ops.MiB, DeletionProtection: true})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: resource.MiB, DeletionProtection: true})
 	w.must(err)
 	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "root", AcceptLoss: true})
 	wantProtected("volume", err)

@@ -7,7 +7,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // wantReplicas checks the replica count that is recorded for some volumes.
@@ -46,7 +46,7 @@ func TestSetVolumeReplicas(t *testing.T) {
 		t.Error("setting the replica count removed the placement constraint")
 	}
 
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "scratch", SizeBytes: ops.MiB, Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "scratch", SizeBytes: resource.MiB, Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL})
 	w.must(err)
 	_, err = set(&argonv1.SetVolumeRequest{Name: "scratch", Replicas: 2})
 	wantError(t, err, connect.CodeFailedPrecondition, "is a local volume")
@@ -55,7 +55,7 @@ func TestSetVolumeReplicas(t *testing.T) {
 func TestSetMachineReplicas(t *testing.T) {
 	w := withVolume(t, "separate")
 	for _, name := range []string{"own", "memory"} {
-		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})
+		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: resource.MiB})
 		w.must(err)
 	}
 	made, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "m", Stopped: true, Spec: &argonv1.MachineSpec{VolumeIds: []string{"own", "separate"}}})

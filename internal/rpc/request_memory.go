@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // Each user has a budget for the estimated memory, in bytes, of the calls in progress on a server (C2). Open
@@ -22,7 +22,7 @@ const (
 )
 
 // callCost estimates the memory of a call from its first request. Imports also have their own limit; see
-// Parts.BeginImport.
+// Env.BeginImport.
 func callCost(request proto.Message) int {
 	cost := max(proto.Size(request)*messageExpansion, minCallCost)
 	switch request.(type) {
@@ -37,13 +37,13 @@ func callCost(request proto.Message) int {
 // reserveMemory charges a call to its user's budget, and returns the amount to release when the call ends.
 // Cluster admins have no limit. Servers and anonymous callers have limits of their own.
 func (a *API) reserveMemory(ctx context.Context, c auditedCall) (cost int, err error) {
-	p := a.local.Parts()
-	if p == nil || c.user == "" || ops.CallerFrom(ctx).Kind == ops.Server || ops.IsClusterAdmin(ctx, p.CachedState(ctx)) {
+	env := a.local.Env()
+	if env == nil || c.user == "" || resource.CallerFrom(ctx).Kind == resource.Server || resource.IsClusterAdmin(ctx, env.CachedState(ctx)) {
 		return 0, nil
 	}
 	cost = callCost(c.request.(proto.Message))
 	if !a.requestMemory.Acquire(c.user, cost, memoryBudget) {
-		return 0, ops.Errorf(ops.ReasonTooMany, "too many of your requests are in progress on this server: try again")
+		return 0, resource.Errorf(resource.ReasonTooMany, "too many of your requests are in progress on this server: try again")
 	}
 	return cost, nil
 }

@@ -13,7 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
@@ -89,7 +89,7 @@ func TestReadLogResumes(t *testing.T) {
 }
 
 // sinceEcho is a stub whose instance logs consist of one line: the requested start time.
-type sinceEcho struct{ ops.Instances }
+type sinceEcho struct{ resource.Instances }
 
 func (sinceEcho) ReadLog(ctx context.Context, _ string, q logfile.Query, send func(container.Line) error) error {
 	defer func() { <-ctx.Done() }()
@@ -98,7 +98,7 @@ func (sinceEcho) ReadLog(ctx context.Context, _ string, q logfile.Query, send fu
 
 func TestReadAppLogResumesEachInstance(t *testing.T) {
 	w := newFixture(t)
-	w.parts.Instances = sinceEcho{}
+	w.env.Instances = sinceEcho{}
 	w.must(w.store.Apps.Create(t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 2}}))
 	for number := uint32(1); number <= 2; number++ {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{

@@ -10,8 +10,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/machineops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/machines"
 )
 
 // TestChangesHaveRevisions checks that every Set and Remove request has a field for the revision at
@@ -52,8 +52,8 @@ func TestRevisions(t *testing.T) {
 	w := newFixture(t)
 	made := func() int64 {
 		spec := &argonv1.MachineSpec{}
-		machineops.CompleteSpec(spec)
-		w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
+		machines.CompleteSpec(spec)
+		w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{
 			Meta: &argonv1.Meta{Name: "web"}, Spec: spec, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED},
 		}))
 		res, err := call(t, w.machines.GetMachine, &argonv1.GetMachineRequest{Name: "web"})
@@ -66,7 +66,7 @@ func TestRevisions(t *testing.T) {
 	}
 	first := made()
 	// Updates that the cluster itself makes to the record do not cause revision conflicts.
-	_, err := w.parts.Store.Machines.Update(t.Context(), ops.SortedRecords(&w.parts.View.State().Machines)[0].GetMeta().GetId(), func(m *argonv1.Machine) error {
+	_, err := w.env.Store.Machines.Update(t.Context(), resource.SortedRecords(&w.env.View.State().Machines)[0].GetMeta().GetId(), func(m *argonv1.Machine) error {
 		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED}
 		return nil
 	})
@@ -75,7 +75,7 @@ func TestRevisions(t *testing.T) {
 	w.must(err)
 	_, err = label(first, "2")
 	wantError(t, err, connect.CodeAborted, "last by server a at ")
-	if d := client.DetailOf(err); d.GetReason() != ops.ReasonConflict || d.GetChangedBy() != "server a" || d.GetChanged() == nil {
+	if d := client.DetailOf(err); d.GetReason() != resource.ReasonConflict || d.GetChangedBy() != "server a" || d.GetChanged() == nil {
 		t.Errorf("error detail = %v", d)
 	}
 	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Revision: first})
@@ -86,7 +86,7 @@ func TestRevisions(t *testing.T) {
 	third, err := label(0, "4")
 	w.must(err)
 
-	w.must(w.parts.Store.Machines.Delete(t.Context(), ops.SortedRecords(&w.parts.View.State().Machines)[0]))
+	w.must(w.env.Store.Machines.Delete(t.Context(), resource.SortedRecords(&w.env.View.State().Machines)[0]))
 	made()
 	_, err = label(third, "5")
 	wantError(t, err, connect.CodeAborted, "recreated")

@@ -10,8 +10,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/authz"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // whileAuthorized aborts a call in progress if its credential is revoked or expires, or if its user
@@ -21,23 +21,23 @@ import (
 // further request, the connection times out.
 func (a *API) whileAuthorized(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c, p := ops.CallerFrom(r.Context()), a.local.Parts()
-		if from := c.Server(); p != nil && from != nil && !stillKnown(p.View.State(), *from) {
+		c, env := resource.CallerFrom(r.Context()), a.local.Env()
+		if from := c.Server(); env != nil && from != nil && !stillKnown(env.View.State(), *from) {
 			w.Header().Set("Connection", "close") // net/http honours this for HTTP/2 as well
 		}
 		var authorized func(*catalog.State) bool
-		if p != nil {
-			authorized = revocable(r.Context(), p, procedureAt(r.URL.Path))
+		if env != nil {
+			authorized = revocable(r.Context(), env, procedureAt(r.URL.Path))
 		}
 		if authorized == nil {
 			h.ServeHTTP(w, r)
 			return
 		}
-		was := authorized(p.View.State())
+		was := authorized(env.View.State())
 		ctx, cancel := context.WithCancel(r.Context())
 		var watching sync.WaitGroup
 		watching.Go(func() {
-			if !untilRevoked(ctx, p, authorized, was) {
+			if !untilRevoked(ctx, env, authorized, was) {
 				return
 			}
 			cancel()
@@ -54,9 +54,9 @@ func (a *API) whileAuthorized(h http.Handler) http.Handler {
 
 // revocable returns a function that reports whether a call in progress is still authorized. It
 // returns nil for calls that are exempt from being aborted.
-func revocable(ctx context.Context, p *ops.Parts, path string) func(*catalog.State) bool {
-	c := ops.CallerFrom(ctx)
-	user := (c.Kind == ops.Client || c.Kind == ops.Bearer) && !changesAccess(path)
+func revocable(ctx context.Context, env *resource.Env, path string) func(*catalog.State) bool {
+	c := resource.CallerFrom(ctx)
+	user := (c.Kind == resource.Client || c.Kind == resource.Bearer) && !changesAccess(path)
 	// Unary calls made by a server are never aborted, so that a server can remove itself from the
 	// cluster. The FollowCatalog stream is not aborted either, because a server learns of its own
 	// removal from that stream. The stream ends after it has reported the removal.
@@ -66,14 +66,14 @@ func revocable(ctx context.Context, p *ops.Parts, path string) func(*catalog.Sta
 	if !user && !server {
 		return nil
 	}
-	perm, had := permissionOf(path), ops.RightsOf(ctx, p.View.State())
+	perm, had := permissionOf(path), resource.RightsOf(ctx, env.View.State())
 	return func(st *catalog.State) bool {
 		if server && checkServer(st, c, perm) != nil {
 			return false
 		}
-		before, rights := had, ops.RightsOf(ctx, st)
+		before, rights := had, resource.RightsOf(ctx, st)
 		had = rights
-		return !user || checkCredential(st, c, p.Now()) == nil && rights.Permits(perm, ops.ProjectFrom(ctx)) && filterHolds(path, perm, before, rights)
+		return !user || checkCredential(st, c, env.Now()) == nil && rights.Permits(perm, resource.ProjectFrom(ctx)) && filterHolds(path, perm, before, rights)
 	}
 }
 
@@ -97,14 +97,14 @@ func filterHolds(procedure string, perm *argonv1.Permission, before, now authz.R
 // ctx ended. The callback reports whether the call is authorized, and the last argument is the
 // callback's initial result. A call that was never authorized is not aborted here, because the
 // interceptor rejects it with a proper error.
-func untilRevoked(ctx context.Context, p *ops.Parts, authorized func(*catalog.State) bool, was bool) bool {
+func untilRevoked(ctx context.Context, env *resource.Env, authorized func(*catalog.State) bool, was bool) bool {
 	var expired <-chan time.Time
-	if c := ops.CallerFrom(ctx); c.Kind != ops.Server && c.Expires.After(p.Now()) {
-		expired = time.After(c.Expires.Sub(p.Now()))
+	if c := resource.CallerFrom(ctx); c.Kind != resource.Server && c.Expires.After(env.Now()) {
+		expired = time.After(c.Expires.Sub(env.Now()))
 	}
 	for {
-		changed := p.View.ChangedAmong(catalog.KindClient, catalog.KindServer, catalog.KindCredential, catalog.KindUser, catalog.KindGroup, catalog.KindCluster)
-		is := authorized(p.View.State())
+		changed := env.View.ChangedAmong(catalog.KindClient, catalog.KindServer, catalog.KindCredential, catalog.KindUser, catalog.KindGroup, catalog.KindCluster)
+		is := authorized(env.View.State())
 		if was && !is {
 			return true
 		}

@@ -18,7 +18,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 )
 
 var updateRoles = flag.Bool("update", false, "rewrite testdata/roles.txt")

@@ -14,8 +14,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/secretops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -23,8 +23,8 @@ import (
 // run, including an image.
 func withKeys(w *fixture) {
 	w.t.Helper()
-	w.parts.Secrets = &secret.Keys{Dir: w.t.TempDir(), Fetch: func(context.Context, string) ([]byte, error) { return nil, secret.ErrNoKey }}
-	id, err := w.parts.Secrets.Generate()
+	w.env.Secrets = &secret.Keys{Dir: w.t.TempDir(), Fetch: func(context.Context, string) ([]byte, error) { return nil, secret.ErrNoKey }}
+	id, err := w.env.Secrets.Generate()
 	w.must(err)
 	_, err = w.store.ChangeCluster(w.t.Context(), func(c *argonv1.Cluster) { c.SecretKeyId = id })
 	w.must(err)
@@ -59,8 +59,8 @@ func TestSecret(t *testing.T) {
 		&argonv1.SecretRef{Name: "db"}, &argonv1.SecretRef{Name: "db", Variable: "PASSWORD"},
 	)})
 	w.must(err)
-	uses := func(g *argonv1.App) []*argonv1.SecretRef {
-		return g.GetSpec().GetTemplate().GetContainer().GetSecrets()
+	uses := func(app *argonv1.App) []*argonv1.SecretRef {
+		return app.GetSpec().GetTemplate().GetContainer().GetSecrets()
 	}
 	if u := uses(made.GetApp().GetApp()); u[0].GetPath() != "/run/secrets/db" || u[0].GetVersion() != 1 || u[1].GetPath() != "" {
 		t.Errorf("secret references = %v", u)
@@ -73,15 +73,15 @@ func TestSecret(t *testing.T) {
 	if err != nil || res.GetUnchanged() || !slices.Equal(res.GetSecret().GetApps(), []string{"app"}) {
 		t.Errorf("setting a new value: %v, %v", res, err)
 	}
-	st, err := w.parts.CurrentState(t.Context())
+	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
-	g, _ := ops.ByName(&st.Apps, "app")
-	if g.GetRevision() != 2 || !g.GetUpdating() || uses(g)[0].GetVersion() != 2 || uses(g)[1].GetVersion() != 2 || len(g.GetHistory()) != 1 {
-		t.Errorf("app = %v", g)
+	app, _ := resource.ByName(&st.Apps, "app")
+	if app.GetRevision() != 2 || !app.GetUpdating() || uses(app)[0].GetVersion() != 2 || uses(app)[1].GetVersion() != 2 || len(app.GetHistory()) != 1 {
+		t.Errorf("app = %v", app)
 	}
 	s := catalog.Named(&st.Secrets, "db")
 	for version, want := range map[uint32]string{1: "first-value", 2: "second-value"} {
-		if got, err := w.parts.Secrets.Open(t.Context(), s, version); err != nil || string(got) != want {
+		if got, err := w.env.Secrets.Open(t.Context(), s, version); err != nil || string(got) != want {
 			t.Errorf("version %d = %q, %v", version, got, err)
 		}
 	}
@@ -97,8 +97,8 @@ func TestSecret(t *testing.T) {
 
 	// After the app's update has been rolled back automatically, setting the secret to the same
 	// value again retries the update.
-	_, err = w.store.Apps.Update(t.Context(), g.GetMeta().GetId(), func(g *argonv1.App) error {
-		g.Spec = g.GetHistory()[0].GetSpec()
+	_, err = w.store.Apps.Update(t.Context(), app.GetMeta().GetId(), func(app *argonv1.App) error {
+		app.Spec = app.GetHistory()[0].GetSpec()
 		return nil
 	})
 	w.must(err)
@@ -143,7 +143,7 @@ func TestInvalidSecretRefs(t *testing.T) {
 		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(tt.uses...)})
 		wantError(t, err, tt.code, tt.want)
 	}
-	for value, want := range map[string]string{"": "want 1 byte to", string(make([]byte, secretops.MaxSecret+1)): "want 1 byte to"} {
+	for value, want := range map[string]string{"": "want 1 byte to", string(make([]byte, secrets.MaxSecret+1)): "want 1 byte to"} {
 		_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "key", Value: []byte(value)})
 		wantError(t, err, connect.CodeInvalidArgument, want)
 	}
@@ -154,20 +154,20 @@ func TestInvalidSecretRefs(t *testing.T) {
 func TestSecretKeyIsForServers(t *testing.T) {
 	w := newFixture(t)
 	withKeys(w)
-	st, err := w.parts.CurrentState(t.Context())
+	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
-	api := New(w.local, w.parts.Log)
+	api := New(w.local, w.env.Log)
 	for _, tt := range []struct {
-		who  ops.Caller
+		who  resource.Caller
 		want bool
 	}{
-		{ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}, true},
-		{ops.Caller{Kind: ops.Server, ID: "B", Serial: "2"}, false},
-		{ops.Caller{Kind: ops.Admin}, false},
-		{ops.Caller{Kind: ops.Client, ID: "alice"}, false},
-		{ops.Caller{Kind: ops.Admin, By: &ops.Caller{Kind: ops.Server, ID: "B", Serial: "1"}}, false},
+		{resource.Caller{Kind: resource.Server, ID: "B", Serial: "1"}, true},
+		{resource.Caller{Kind: resource.Server, ID: "B", Serial: "2"}, false},
+		{resource.Caller{Kind: resource.Admin}, false},
+		{resource.Caller{Kind: resource.Client, ID: "alice"}, false},
+		{resource.Caller{Kind: resource.Admin, By: &resource.Caller{Kind: resource.Server, ID: "B", Serial: "1"}}, false},
 	} {
-		err := api.authorize(ops.WithCaller(t.Context(), tt.who), argonv1connect.SecretServiceFetchSecretKeyProcedure)
+		err := api.authorize(resource.WithCaller(t.Context(), tt.who), argonv1connect.SecretServiceFetchSecretKeyProcedure)
 		if (err == nil) != tt.want {
 			t.Errorf("%+v: %v", tt.who, err)
 		}

@@ -11,10 +11,10 @@ import (
 
 func TestSetServer(t *testing.T) {
 	w := newFixture(t)
-	there := *w.parts
+	there := *w.env
 	there.ServerID = "B"
-	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
-	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
+	b := &fixture{t: t, local: &fakeLocal{env: &there}}
+	b.serve(ForSocket(New(b.local, w.env.Log).Handler()))
 	w.setPeers(onePeer{servers: b.servers})
 	lost := &argonv1.Server{Meta: &argonv1.Meta{Id: "L", Name: "l"}, Roles: record.AllRoles(), Address: "192.0.2.9", CertificateSerial: "1"}
 	w.must(w.store.Servers.Create(t.Context(), lost))

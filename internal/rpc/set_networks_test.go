@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // A running machine gets a new NIC for each network that it joins and for each changed address.
@@ -14,7 +14,7 @@ import (
 func TestSetNetworksOfRunningMachine(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	for name, subnet := range map[string]string{"shop": "10.1.0.0/24", "lab": "10.2.0.0/24", "far": "10.3.0.0/24"} {
 		_, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: overlay(subnet)})
@@ -67,12 +67,12 @@ func TestSetNetworksOfRunningMachine(t *testing.T) {
 		leaves []string
 		want   argonv1.ErrorReason
 	}{
-		"remove the first interface":         {nil, []string{"shop"}, ops.ReasonRunning},
-		"change the first address":           {[]string{"shop=10.1.0.99"}, []string{"shop"}, ops.ReasonRunning},
-		"leave a network that is not joined": {nil, []string{"user"}, ops.ReasonUnsuitable},
-		"join an unknown network":            {[]string{"none"}, nil, ops.ReasonNotFound},
-		"join a network twice":               {[]string{"far"}, nil, ops.ReasonExists},
-		"reuse a MAC that is still attached": {[]string{"far=10.3.0.9=" + had[2]}, []string{"far"}, ops.ReasonRunning},
+		"remove the first interface":         {nil, []string{"shop"}, resource.ReasonRunning},
+		"change the first address":           {[]string{"shop=10.1.0.99"}, []string{"shop"}, resource.ReasonRunning},
+		"leave a network that is not joined": {nil, []string{"user"}, resource.ReasonUnsuitable},
+		"join an unknown network":            {[]string{"none"}, nil, resource.ReasonNotFound},
+		"join a network twice":               {[]string{"far"}, nil, resource.ReasonExists},
+		"reuse a MAC that is still attached": {[]string{"far=10.3.0.9=" + had[2]}, []string{"far"}, resource.ReasonRunning},
 	} {
 		if _, _, err := set(tc.joins, tc.leaves...); reasonOf(err) != tc.want {
 			t.Errorf("%s: %v, want %v", what, err, tc.want)

@@ -10,15 +10,15 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/networkops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/networks"
 )
 
 func TestSetMachineFields(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
 	for _, name := range []string{"root", "data"} {
-		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})
+		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: resource.MiB})
 		w.must(err)
 	}
 	_, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root"}, Ports: onePort(8080, 80)}, Stopped: true})
@@ -64,7 +64,7 @@ func TestSetMachineFields(t *testing.T) {
 	w.must(err)
 	v, err := set(&argonv1.SetMachineRequest{
 		NewName: "other", Publish: onePort(8080, 443), Unpublish: []uint32{8080}, Attach: []string{"data"}, Boot: "data",
-		Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(2), Firmware: argonv1.Firmware_FIRMWARE_UEFI}, Labels: map[string]string{"env": "test", "owner": "me"},
+		Spec: &argonv1.MachineSpec{Networks: networks.BlankInterfaces(2), Firmware: argonv1.Firmware_FIRMWARE_UEFI}, Labels: map[string]string{"env": "test", "owner": "me"},
 	})
 	w.must(err)
 	m := v.GetMachine()
@@ -73,7 +73,7 @@ func TestSetMachineFields(t *testing.T) {
 		t.Errorf("machine = %v", v)
 	}
 	mac := m.GetSpec().GetNetworks()[0].GetMac()
-	v, err = set(&argonv1.SetMachineRequest{Name: "other", Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(1)}, RemoveLabels: []string{"env"}, Detach: []string{"data"}})
+	v, err = set(&argonv1.SetMachineRequest{Name: "other", Spec: &argonv1.MachineSpec{Networks: networks.BlankInterfaces(1)}, RemoveLabels: []string{"env"}, Detach: []string{"data"}})
 	w.must(err)
 	if m := v.GetMachine(); m.GetSpec().GetNetworks()[0].GetMac() != mac || len(m.GetMeta().GetLabels()) != 1 || !slices.Equal(v.GetVolumeNames(), []string{"root", "web-firmware"}) {
 		t.Errorf("machine = %v", v)
@@ -99,16 +99,16 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
 	for _, name := range []string{"root", "data", "more"} {
-		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})
+		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: resource.MiB})
 		w.must(err)
 	}
 	for _, req := range []*argonv1.CreateMachineRequest{{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root", "data"}}, Stopped: true}, {Name: "other", Spec: &argonv1.MachineSpec{VolumeIds: []string{"more"}}, Stopped: true}} {
 		_, err := call(t, w.machines.CreateMachine, req)
 		w.must(err)
 	}
-	st, err := w.parts.CurrentState(t.Context())
+	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
-	web, _ := ops.ByName(&st.Machines, "web")
+	web, _ := resource.ByName(&st.Machines, "web")
 	change := func(f func(*argonv1.Machine)) {
 		t.Helper()
 		_, err := w.store.Machines.Update(t.Context(), web.GetMeta().GetId(), func(m *argonv1.Machine) error {
@@ -132,7 +132,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "other", KeepVolumes: true})
 	w.must(err)
 	for range 2 { // The call is idempotent.
-		v, err := set(&argonv1.SetMachineRequest{Detach: []string{"data"}, Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(2)}})
+		v, err := set(&argonv1.SetMachineRequest{Detach: []string{"data"}, Spec: &argonv1.MachineSpec{Networks: networks.BlankInterfaces(2)}})
 		w.must(err)
 		m := v.GetMachine()
 		mac := m.GetSpec().GetNetworks()[1].GetMac()
@@ -152,7 +152,7 @@ func TestSetDevicesOfARunningMachine(t *testing.T) {
 	_, err = set(&argonv1.SetMachineRequest{Detach: []string{"more"}})
 	wantError(t, err, connect.CodeFailedPrecondition, "being migrated or restarted")
 	change(func(m *argonv1.Machine) { m.Assignment.Migration, m.Spec.Networks = nil, nil })
-	_, err = set(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Networks: networkops.BlankInterfaces(2)}})
+	_, err = set(&argonv1.SetMachineRequest{Spec: &argonv1.MachineSpec{Networks: networks.BlankInterfaces(2)}})
 	wantError(t, err, connect.CodeFailedPrecondition, "[STOP machine web]")
 	change(func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
 	_, err = set(&argonv1.SetMachineRequest{Detach: []string{"more"}})
@@ -168,9 +168,9 @@ func onePort(cluster, guest uint32) []*argonv1.PublishedPort {
 func TestRemoveMachineKeepsSeparateVolumes(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*ops.MiB))
+	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
+	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
 	w.must(err)
 	create := func(req *argonv1.CreateMachineRequest) error {
 		req.Name, req.Stopped = "web", true
@@ -180,12 +180,12 @@ func TestRemoveMachineKeepsSeparateVolumes(t *testing.T) {
 	w.must(create(&argonv1.CreateMachineRequest{Image: "debian", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}}))
 	res, err := call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web"})
 	w.must(err)
-	st, err := w.parts.CurrentState(t.Context())
+	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
-	if _, ok := ops.ByName(&st.Volumes, "web"); ok || !slices.Equal(res.GetKeptVolumes(), []string{"data"}) {
+	if _, ok := resource.ByName(&st.Volumes, "web"); ok || !slices.Equal(res.GetKeptVolumes(), []string{"data"}) {
 		t.Errorf("kept volumes = %v; boot disk exists = %v", res.GetKeptVolumes(), ok)
 	}
-	if v, ok := ops.ByName(&st.Volumes, "data"); !ok || v.GetRemoving() {
+	if v, ok := resource.ByName(&st.Volumes, "data"); !ok || v.GetRemoving() {
 		t.Error("a separately created volume was removed with the machine")
 	}
 	w.must(create(&argonv1.CreateMachineRequest{Image: "debian"}))
@@ -203,7 +203,7 @@ func TestRemoveMachineKeepsSeparateVolumes(t *testing.T) {
 func TestRestart(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: resource.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"v"}}, On: "b"})
 	w.must(err)
@@ -213,9 +213,9 @@ func TestRestart(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "nope") && !strings.Contains(err.Error(), "volume v") {
 		t.Errorf("got %v", err)
 	}
-	st, err := w.parts.CurrentState(t.Context())
+	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
-	m, _ := ops.ByName(&st.Machines, "web")
+	m, _ := resource.ByName(&st.Machines, "web")
 	if m.GetRun().GetStartOn() != "B" {
 		t.Errorf("StartOn = %q, want B", m.GetRun().GetStartOn())
 	}
@@ -233,7 +233,7 @@ func TestRestart(t *testing.T) {
 	}
 	res, err := call(t, w.machines.ResetMachine, &argonv1.ResetMachineRequest{Name: "web"})
 	w.must(err)
-	if w.parts.Guests.(*fakeGuests).resets != 1 || res.GetMachine() == nil {
+	if w.env.Guests.(*fakeGuests).resets != 1 || res.GetMachine() == nil {
 		t.Error("guest was not reset")
 	}
 }

@@ -9,18 +9,18 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/opstest"
-	"github.com/argon-cluster/argon/internal/control/whatif"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/resourcetest"
+	"github.com/argon-cluster/argon/internal/controller/whatif"
 )
 
 func TestSimulate(t *testing.T) {
 	w := newFixture(t)
-	api := New(w.local, w.parts.Log)
+	api := New(w.local, w.env.Log)
 	w.serve(ForSocket(api.Handler()))
 	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{
-		Meta: &argonv1.Meta{Id: "V", Name: "data"}, SizeBytes: ops.MiB, DesiredReplicas: 1, NextReplicaId: 2, Epoch: 1,
-		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "B", State: opstest.InSync}},
+		Meta: &argonv1.Meta{Id: "V", Name: "data"}, SizeBytes: resource.MiB, DesiredReplicas: 1, NextReplicaId: 2, Epoch: 1,
+		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "B", State: resourcetest.InSync}},
 	}))
 	res, err := call(t, w.cluster.Simulate, &argonv1.SimulateRequest{Lose: []string{"b"}, Add: 2})
 	w.must(err)

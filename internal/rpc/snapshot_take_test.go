@@ -9,8 +9,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -20,11 +20,11 @@ import (
 func withSlowSnapshots(t *testing.T) (*fixture, *API) {
 	t.Helper()
 	w := newFixture(t)
-	api := New(w.local, w.parts.Log)
+	api := New(w.local, w.env.Log)
 	w.serve(ForSocket(api.Handler()))
 	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{
-		Meta: &argonv1.Meta{Id: "V", Name: "root"}, SizeBytes: ops.MiB, DesiredReplicas: 1, Epoch: 1,
-		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "A", State: opstest.InSync}},
+		Meta: &argonv1.Meta{Id: "V", Name: "root"}, SizeBytes: resource.MiB, DesiredReplicas: 1, Epoch: 1,
+		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "A", State: resourcetest.InSync}},
 	}))
 	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"V"}},
@@ -37,7 +37,7 @@ func withSlowSnapshots(t *testing.T) (*fixture, *API) {
 func (w *fixture) requestedSnapshot() (*catalog.State, *argonv1.Snapshot) {
 	w.t.Helper()
 	var found *argonv1.Snapshot
-	st, err := w.parts.Await(w.t.Context(), func(st *catalog.State) bool {
+	st, err := w.env.Await(w.t.Context(), func(st *catalog.State) bool {
 		for _, found = range st.Volumes.Get("V").GetSnapshots() {
 			if found.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING {
 				return true
@@ -55,11 +55,11 @@ func TestSnapshotConsistency(t *testing.T) {
 		quiesced = argonv1.SnapshotConsistency_SNAPSHOT_CONSISTENCY_QUIESCED
 	)
 	w, api := withSlowSnapshots(t)
-	guests := w.parts.Guests.(*fakeGuests)
-	there := *w.parts
+	guests := w.env.Guests.(*fakeGuests)
+	there := *w.env
 	there.ServerID = "B"
-	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
-	remote := New(b.local, w.parts.Log)
+	b := &fixture{t: t, local: &fakeLocal{env: &there}}
+	remote := New(b.local, w.env.Log)
 	b.serve(ForSocket(remote.Handler()))
 	w.setPeers(onePeer{machines: b.machines})
 	for _, c := range []struct {
@@ -114,15 +114,15 @@ func TestSnapshotConsistency(t *testing.T) {
 func TestFreezesDoNotOverlap(t *testing.T) {
 	w, api := withSlowSnapshots(t)
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}}
-	first, err := api.freezer.FreezeLocal(t.Context(), w.parts, m)
+	first, err := api.freezer.FreezeLocal(t.Context(), w.env, m)
 	w.must(err)
 	impatient, cancel := context.WithCancel(t.Context())
 	cancel()
-	if second, err := api.freezer.FreezeLocal(impatient, w.parts, m); !errors.Is(err, context.Canceled) {
+	if second, err := api.freezer.FreezeLocal(impatient, w.env, m); !errors.Is(err, context.Canceled) {
 		t.Errorf("the second freeze did not wait: %v", err)
 		second.Release()
 	}
-	if calls := w.parts.Guests.(*fakeGuests).calls; !slices.Equal(calls, []string{"freeze"}) || !first.Release() {
+	if calls := w.env.Guests.(*fakeGuests).calls; !slices.Equal(calls, []string{"freeze"}) || !first.Release() {
 		t.Errorf("guest calls = %v", calls)
 	}
 }
@@ -132,7 +132,7 @@ func TestFreezesDoNotOverlap(t *testing.T) {
 // the caller disconnects.
 func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 	w, api := withSlowSnapshots(t)
-	w.parts.RunID = "run"
+	w.env.RunID = "run"
 	w.must(w.store.PutLease(t.Context(), 0, 0, &argonv1.Lease{ServerId: "A", RunId: "run"}))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
@@ -145,7 +145,7 @@ func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 	}
 	cancel()
 	<-done
-	st, err := w.parts.CurrentState(t.Context())
+	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
 	if left := st.Volumes.Get("V").GetSnapshots(); len(left) > 0 {
 		t.Errorf("left behind: %v", left)
@@ -156,14 +156,14 @@ func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 func TestVolumeIsUnusableDuringImport(t *testing.T) {
 	w, api := withSlowSnapshots(t)
 	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{
-		Meta: &argonv1.Meta{Name: "half"}, SizeBytes: ops.MiB, DesiredReplicas: 1, Epoch: 1,
-		Replicas:     []*argonv1.Replica{{Id: 1, ServerId: "A", State: opstest.InSync}},
+		Meta: &argonv1.Meta{Name: "half"}, SizeBytes: resource.MiB, DesiredReplicas: 1, Epoch: 1,
+		Replicas:     []*argonv1.Replica{{Id: 1, ServerId: "A", State: resourcetest.InSync}},
 		TemporaryFor: &argonv1.DaemonRun{ServerId: "A"},
 	}))
 	_, snapshotErr := snapshotHandler{api}.CreateSnapshot(t.Context(), &argonv1.CreateSnapshotRequest{Volume: "half", Name: "s"})
 	_, setErr := volumeHandler{api}.SetVolume(t.Context(), &argonv1.SetVolumeRequest{Name: "half", DeletionProtection: new(true)})
 	for call, err := range map[string]error{"CreateSnapshot": snapshotErr, "SetVolume": setErr} {
-		if e, ok := errors.AsType[*ops.Error](err); !ok || e.Detail.GetReason() != ops.ReasonBusy {
+		if e, ok := errors.AsType[*resource.Error](err); !ok || e.Detail.GetReason() != resource.ReasonBusy {
 			t.Errorf("%s returned %v", call, err)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // withVolume returns a test cluster with simulated agents and one volume.
@@ -18,7 +18,7 @@ func withVolume(t *testing.T, name string) *fixture {
 	t.Helper()
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: 8 * ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: 8 * resource.MiB})
 	w.must(err)
 	return w
 }
@@ -83,7 +83,7 @@ func TestClones(t *testing.T) {
 	}
 	res, err := create(func(*argonv1.CreateVolumeRequest) {})
 	w.must(err)
-	if v := res.GetVolume(); v.GetVolume().GetSizeBytes() != 8*ops.MiB || v.GetBase() != "snapshot db/monday" || len(v.GetVolume().GetReplicas()) != 2 {
+	if v := res.GetVolume(); v.GetVolume().GetSizeBytes() != 8*resource.MiB || v.GetBase() != "snapshot db/monday" || len(v.GetVolume().GetReplicas()) != 2 {
 		t.Errorf("got %v", v)
 	}
 	for substr, c := range map[string]struct {
@@ -93,7 +93,7 @@ func TestClones(t *testing.T) {
 		"VOLUME/SNAPSHOT":        {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SnapshotVolume = "x", "" }},
 		"an image or a snapshot": {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.Image = "x", "debian" }},
 		`no snapshot "friday"`:   {connect.CodeNotFound, func(r *argonv1.CreateVolumeRequest) { r.Name, r.Snapshot = "x", "friday" }},
-		"too small for snapshot": {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SizeBytes = "x", ops.MiB }},
+		"too small for snapshot": {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SizeBytes = "x", resource.MiB }},
 	} {
 		_, err := create(c.change)
 		wantError(t, err, c.code, substr)
@@ -134,7 +134,7 @@ func TestClonesStayNearTheirParent(t *testing.T) {
 
 func TestMachineSnapshot(t *testing.T) {
 	w := withVolume(t, "root")
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
 	w.must(err)
 	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root", "data"}}, Stopped: true})
 	w.must(err)
@@ -193,17 +193,17 @@ func TestResize(t *testing.T) {
 	resize := func(size uint64) (*argonv1.ResizeVolumeResponse, error) {
 		return call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "db", SizeBytes: size})
 	}
-	for _, size := range []uint64{16 * ops.MiB, 16 * ops.MiB} { // Resizing to the current size succeeds.
+	for _, size := range []uint64{16 * resource.MiB, 16 * resource.MiB} { // Resizing to the current size succeeds.
 		res, err := resize(size)
 		if err != nil || res.GetVolume().GetVolume().GetSizeBytes() != size {
 			t.Errorf("got %v, %v", res, err)
 		}
 	}
-	_, err := resize(8 * ops.MiB)
+	_, err := resize(8 * resource.MiB)
 	wantError(t, err, connect.CodeInvalidArgument, "cannot shrink")
-	_, err = resize(17*ops.MiB + 1)
+	_, err = resize(17*resource.MiB + 1)
 	wantError(t, err, connect.CodeInvalidArgument, "multiple of 1 MiB")
-	_, err = call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "none", SizeBytes: ops.MiB})
+	_, err = call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "none", SizeBytes: resource.MiB})
 	wantError(t, err, connect.CodeNotFound, "none")
 }
 

@@ -8,7 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/errcode"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func onlyOn(key, value string) *argonv1.Storage {
@@ -37,7 +37,7 @@ func TestParentStorageConstraints(t *testing.T) {
 		w.must(err)
 		return v
 	}
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "memory", SizeBytes: ops.MiB})
+	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "memory", SizeBytes: resource.MiB})
 	w.must(err)
 	w.must(w.store.Checkpoints.Create(t.Context(), &argonv1.Checkpoint{
 		Meta: &argonv1.Meta{Id: "K", Name: "then"}, MemoryVolumeId: get("memory").GetMeta().GetId(), Snapshots: map[string]uint32{get("db").GetMeta().GetId(): 1},
@@ -58,7 +58,7 @@ func TestParentStorageConstraints(t *testing.T) {
 	w.updateVolume("second", func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
 	wantError(t, set("db", onlyOn("room", "1")), connect.CodeFailedPrecondition, "volume second shares its data and is constrained to room=2")
 	w.updateVolume("second", func(v *argonv1.Volume) { v.Storage, v.DesiredReplicas = nil, 3 })
-	wantCode(t, set("db", onlyOn("room", "1")), errcode.FromReason(ops.ReasonNoCapacity), "volume second needs 3 servers")
+	wantCode(t, set("db", onlyOn("room", "1")), errcode.FromReason(resource.ReasonNoCapacity), "volume second needs 3 servers")
 	bound(nil, "db", "copy")
 	w.updateVolume("second", func(v *argonv1.Volume) { v.DesiredReplicas = 2 })
 	for _, name := range []string{"db", "copy"} { // An inherited constraint changes with the parent's.

@@ -13,7 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
@@ -22,11 +22,11 @@ import (
 func withSnapshotData(t *testing.T) (w *fixture, fake *fakeVolumes, monday, tuesday []byte) {
 	t.Helper()
 	w = withVolume(t, "db")
-	monday = disk(8 * ops.MiB)
-	clear(monday[2*ops.MiB : 5*ops.MiB])
+	monday = disk(8 * resource.MiB)
+	clear(monday[2*resource.MiB : 5*resource.MiB])
 	tuesday = slices.Clone(monday)
-	copy(tuesday[3*ops.MiB+4096:], "written on tuesday")
-	clear(tuesday[6*ops.MiB : 6*ops.MiB+64<<10])
+	copy(tuesday[3*resource.MiB+4096:], "written on tuesday")
+	clear(tuesday[6*resource.MiB : 6*resource.MiB+64<<10])
 	w.must(w.snapshot("db", "monday"))
 	w.must(w.snapshot("db", "tuesday"))
 	w.updateVolume("db", func(v *argonv1.Volume) { v.Snapshots[0].Generation, v.Snapshots[1].Generation = 10, 20 })
@@ -36,8 +36,8 @@ func withSnapshotData(t *testing.T) (w *fixture, fake *fakeVolumes, monday, tues
 	fake = &fakeVolumes{disks: map[string]*fakeDisk{}, snapshots: map[string]fakeView{
 		id + "/1": {data: monday}, id + "/2": {data: tuesday, before: monday},
 	}}
-	w.parts.Volumes = fake
-	w.parts.ServerID = v.GetReplicas()[0].GetServerId()
+	w.env.Volumes = fake
+	w.env.ServerID = v.GetReplicas()[0].GetServerId()
 	return w, fake, monday, tuesday
 }
 
@@ -78,7 +78,7 @@ func (w *fixture) importVolume(name string, data []byte) (*argonv1.VolumeView, e
 // connected.
 func (w *fixture) diskFor(fake *fakeVolumes, name string, content []byte) *fakeDisk {
 	d := &fakeDisk{data: content}
-	w.parts.Volumes = &namedVolumes{fake, w, name, d}
+	w.env.Volumes = &namedVolumes{fake, w, name, d}
 	return d
 }
 
@@ -91,7 +91,7 @@ type namedVolumes struct {
 	disk *fakeDisk
 }
 
-func (n *namedVolumes) Connect(_ context.Context, id string) (ops.Connection, error) {
+func (n *namedVolumes) Connect(_ context.Context, id string) (resource.Connection, error) {
 	if n.w.view.State().Volumes.Get(id).GetMeta().GetName() != n.name {
 		return nil, errors.New("unexpected volume")
 	}
@@ -113,7 +113,7 @@ func TestExport(t *testing.T) {
 	diff, err := w.export(&argonv1.ExportVolumeRequest{Volume: "db", Snapshot: "tuesday", Since: "monday", Format: "stream"})
 	w.must(err)
 	h, err = stream.Verify(bytes.NewReader(diff))
-	if err != nil || h.Base.Name != "monday" || len(diff) > 3*ops.MiB {
+	if err != nil || h.Base.Name != "monday" || len(diff) > 3*resource.MiB {
 		t.Errorf("incremental stream: %v, %v, %d bytes", h, err, len(diff))
 	}
 	for substr, c := range map[string]struct {
@@ -133,8 +133,8 @@ func TestExport(t *testing.T) {
 	if _, err := w.export(&argonv1.ExportVolumeRequest{Volume: "db", Format: "raw"}); err == nil {
 		t.Error("export of an unreadable snapshot succeeded")
 	}
-	_, err = w.parts.Await(t.Context(), func(st *catalog.State) bool {
-		v, _ := ops.ByName(&st.Volumes, "db")
+	_, err = w.env.Await(t.Context(), func(st *catalog.State) bool {
+		v, _ := resource.ByName(&st.Volumes, "db")
 		return len(v.GetSnapshots()) == 2
 	})
 	w.must(err)

@@ -79,9 +79,9 @@ func TestSupportBundle(t *testing.T) {
 func TestSupportBundleOnNonVoter(t *testing.T) {
 	w := confinedFixture(t)
 	c := w.partialViewServer()
-	c.parts.Peers = ForwardTo(noPeer{}, "C")
+	c.env.Peers = ForwardTo(noPeer{}, "C")
 	c.local.writeLog(t, "log of c")
-	c.serve(ForSocket(New(c.local, c.parts.Log).Handler()))
+	c.serve(ForSocket(New(c.local, c.env.Log).Handler()))
 	files, _ := c.supportBundle()
 	if got := files["d/servers/c/argon.log"]; got != "log of c\n" {
 		t.Errorf("log = %q", got)

@@ -8,8 +8,8 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/taskops"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/tasks"
 )
 
 // cancelGrace is the time that the client of a canceled task has to receive the error.
@@ -24,14 +24,14 @@ type taskInterceptor struct{ api *API }
 
 // observes reports whether a call is a task. A call between servers is part of another operation.
 func (i taskInterceptor) observes(ctx context.Context, procedure string) bool {
-	return taskops.Observes(procedure) && ops.CallerFrom(ctx).Kind != ops.Server && i.api.local.Parts() != nil
+	return tasks.Observes(procedure) && resource.CallerFrom(ctx).Kind != resource.Server && i.api.local.Env() != nil
 }
 
 // observe runs a handler as a task.
-func (i taskInterceptor) observe(ctx context.Context, procedure string, handle func(context.Context, taskops.Call) error) (err error) {
+func (i taskInterceptor) observe(ctx context.Context, procedure string, handle func(context.Context, tasks.Call) error) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	call := i.api.recorder.Observe(ctx, i.api.local.Parts(), procedure, func() {
+	call := i.api.recorder.Observe(ctx, i.api.local.Env(), procedure, func() {
 		cancel()
 		unblockTransfer(ctx)
 	})
@@ -48,7 +48,7 @@ func (i taskInterceptor) unary(
 		_, err := run(ctx)
 		return err
 	}
-	return i.observe(ctx, procedure, func(ctx context.Context, call taskops.Call) error {
+	return i.observe(ctx, procedure, func(ctx context.Context, call tasks.Call) error {
 		call.Received(request)
 		response, err := run(ctx)
 		if err == nil {
@@ -79,7 +79,7 @@ func (i taskInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc)
 		if !i.observes(ctx, conn.Spec().Procedure) {
 			return next(ctx, conn)
 		}
-		return i.observe(ctx, conn.Spec().Procedure, func(ctx context.Context, call taskops.Call) error {
+		return i.observe(ctx, conn.Spec().Procedure, func(ctx context.Context, call tasks.Call) error {
 			return next(ctx, observedStream{conn, call})
 		})
 	}
@@ -88,7 +88,7 @@ func (i taskInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc)
 // observedStream reports the messages of a stream to its task.
 type observedStream struct {
 	connect.StreamingHandlerConn
-	call taskops.Call
+	call tasks.Call
 }
 
 func (s observedStream) Receive(m any) error {
@@ -109,7 +109,7 @@ type transferKey struct{}
 // withTransferControl enables unblockTransfer for the requests that are tasks.
 func withTransferControl(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if taskops.Observes(r.URL.Path) {
+		if tasks.Observes(r.URL.Path) {
 			r = r.WithContext(context.WithValue(r.Context(), transferKey{}, http.NewResponseController(w)))
 		}
 		h.ServeHTTP(w, r)

@@ -16,10 +16,10 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/authz"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/opstest"
-	"github.com/argon-cluster/argon/internal/control/ops/taskops"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/resourcetest"
+	"github.com/argon-cluster/argon/internal/resource/tasks"
 )
 
 // taskFixture is a fixture that records tasks and runs the leader's task loop.
@@ -32,11 +32,11 @@ type taskFixture struct {
 
 func newTaskFixture(t *testing.T) taskFixture {
 	w := taskFixture{fixture: newFixture(t)}
-	w.api = New(w.local, w.parts.Log)
+	w.api = New(w.local, w.env.Log)
 	t.Cleanup(w.api.StartTasks(t.Context()))
 	var leader sync.WaitGroup
 	leader.Go(func() {
-		_ = taskops.Leader{Store: w.store, View: w.view, Now: time.Now, Log: w.parts.Log}.Run(t.Context())
+		_ = tasks.Leader{Store: w.store, View: w.view, Now: time.Now, Log: w.env.Log}.Run(t.Context())
 	})
 	t.Cleanup(leader.Wait)
 	handler := ForSocket(w.api.Handler())
@@ -52,7 +52,7 @@ func (w taskFixture) awaitTask(description, state string) (task *argonv1.Task) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
 	defer cancel()
-	_, err := w.parts.Await(ctx, func(st *catalog.State) bool {
+	_, err := w.env.Await(ctx, func(st *catalog.State) bool {
 		for task = range st.Tasks.Values() {
 			if task.GetDescription() == description && record.FormatEnum(task.GetState()) == state {
 				return true
@@ -82,7 +82,7 @@ func (w taskFixture) asUser(name, project string, role authz.Role) context.Conte
 	w.must(w.store.Txn().Create(user).Commit(ctx))
 	w.must(w.store.Clients.Create(ctx, &argonv1.ClientCertificate{Serial: name, Client: name, UserId: name}))
 	w.must(w.view.Sync(ctx))
-	return ops.WithCaller(ctx, ops.Caller{Kind: ops.Client, ID: name, Serial: name})
+	return resource.WithCaller(ctx, resource.Caller{Kind: resource.Client, ID: name, Serial: name})
 }
 
 func TestCancelMigrationTask(t *testing.T) {
@@ -192,11 +192,11 @@ func TestTaskAccess(t *testing.T) {
 		t.Errorf("another project lists %v, %v", list, err)
 	}
 	_, err = s.CancelTask(stranger, cancel)
-	opstest.WantError(t, err, connect.CodeNotFound, "task")
+	resourcetest.WantError(t, err, connect.CodeNotFound, "task")
 	_, err = s.CancelTask(w.asUser("otto", "default", authz.Operator), cancel)
-	opstest.WantError(t, err, connect.CodePermissionDenied, "editor role")
+	resourcetest.WantError(t, err, connect.CodePermissionDenied, "editor role")
 	_, err = s.WriteUpload(editor, &argonv1.WriteUploadRequest{Name: cancel.GetName()})
-	opstest.WantError(t, err, connect.CodeNotFound, "task")
+	resourcetest.WantError(t, err, connect.CodeNotFound, "task")
 	_, err = s.CancelTask(editor, cancel)
 	w.must(err)
 	if task := w.awaitTask("Upload image os", "canceled"); task.GetCanceledBy() != "user eve" {
@@ -214,6 +214,6 @@ func TestApplyRecordsItsUpdatesAsTasks(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	_, err := w.parts.Await(ctx, func(*catalog.State) bool { return shop.ok("ListTasks", "{}").has("Update app web") })
+	_, err := w.env.Await(ctx, func(*catalog.State) bool { return shop.ok("ListTasks", "{}").has("Update app web") })
 	w.must(err)
 }

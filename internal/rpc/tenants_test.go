@@ -20,7 +20,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -39,10 +39,10 @@ type tenants struct {
 func newTenants(t *testing.T) *tenants {
 	t.Helper()
 	w := &tenants{fixture: newFixture(t)}
-	w.parts.Now = func() time.Time { return time.Now().Add(time.Duration(w.skew.Load())) }
+	w.env.Now = func() time.Time { return time.Now().Add(time.Duration(w.skew.Load())) }
 	withKeys(w.fixture)
 	w.agents()
-	w.api = New(w.local, w.parts.Log)
+	w.api = New(w.local, w.env.Log)
 	t.Cleanup(w.api.StartTasks(context.Background()))
 	w.public = w.listen(ForTLS(w.api.Handler(), nil))
 	w.root = actor{t: t, server: w.listen(ForSocket(w.api.Handler())), header: http.Header{}}

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func TestTraceNetwork(t *testing.T) {
@@ -17,10 +17,10 @@ func TestTraceNetwork(t *testing.T) {
 		want argonv1.ErrorReason
 	}{
 		"two machines":        {&argonv1.TraceNetworkRequest{From: "web", To: "db", Port: 80}, argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED},
-		"unknown source":      {&argonv1.TraceNetworkRequest{From: "none", To: "db"}, ops.ReasonNotFound},
-		"unknown destination": {&argonv1.TraceNetworkRequest{From: "web", To: "none"}, ops.ReasonNotFound},
-		"invalid port":        {&argonv1.TraceNetworkRequest{From: "web", To: "db", Port: 1 << 16}, ops.ReasonInvalid},
-		"UDP needs a port":    {&argonv1.TraceNetworkRequest{From: "web", To: "db", Udp: true}, ops.ReasonInvalid},
+		"unknown source":      {&argonv1.TraceNetworkRequest{From: "none", To: "db"}, resource.ReasonNotFound},
+		"unknown destination": {&argonv1.TraceNetworkRequest{From: "web", To: "none"}, resource.ReasonNotFound},
+		"invalid port":        {&argonv1.TraceNetworkRequest{From: "web", To: "db", Port: 1 << 16}, resource.ReasonInvalid},
+		"UDP needs a port":    {&argonv1.TraceNetworkRequest{From: "web", To: "db", Udp: true}, resource.ReasonInvalid},
 		"external name":       {&argonv1.TraceNetworkRequest{From: "web", To: "example.org"}, argonv1.ErrorReason_ERROR_REASON_UNSPECIFIED},
 	} {
 		res, err := call(t, w.networks.TraceNetwork, tt.req)
@@ -40,12 +40,12 @@ func TestTraceQueriesServer(t *testing.T) {
 	route := func(source string) func(netip.Addr) (netip.Addr, string, error) {
 		return func(netip.Addr) (netip.Addr, string, error) { return netip.MustParseAddr(source), "eth0", nil }
 	}
-	there := *w.parts
+	there := *w.env
 	there.ServerID, there.Route = "B", route("203.0.113.2")
-	b := &fixture{t: t, local: &fakeLocal{parts: &there}}
-	b.serve(ForSocket(New(b.local, w.parts.Log).Handler()))
+	b := &fixture{t: t, local: &fakeLocal{env: &there}}
+	b.serve(ForSocket(New(b.local, w.env.Log).Handler()))
 	w.setPeers(onePeer{servers: b.servers})
-	w.parts.Route = route("203.0.113.1")
+	w.env.Route = route("203.0.113.1")
 	for on, want := range map[string]string{"A": "egress from a with source 203.0.113.1", "B": "egress from b with source 203.0.113.2"} {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
 			Meta: &argonv1.Meta{Name: "on" + on}, Assignment: &argonv1.Assignment{ServerId: on}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
@@ -55,7 +55,7 @@ func TestTraceQueriesServer(t *testing.T) {
 			t.Errorf("got %v, %v, want hop %q", res, err, want)
 		}
 	}
-	if _, err := call(t, w.servers.FindRoute, &argonv1.FindRouteRequest{Address: "there"}); reasonOf(err) != ops.ReasonInvalid {
+	if _, err := call(t, w.servers.FindRoute, &argonv1.FindRouteRequest{Address: "there"}); reasonOf(err) != resource.ReasonInvalid {
 		t.Errorf("FindRoute with an invalid address: %v", err)
 	}
 }

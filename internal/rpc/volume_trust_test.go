@@ -8,7 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func (w *fixture) wantTrusted(name string, want bool) {
@@ -45,11 +45,11 @@ func TestWritersEndTrust(t *testing.T) {
 	w.diskFor(fake, "imported", make([]byte, len(monday)))
 	w.must(second(w.importVolume("imported", stream)))
 
-	w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "D", Name: "disk"}, SourceFormat: "raw", SizeBytes: ops.MiB}))
+	w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "D", Name: "disk"}, SourceFormat: "raw", SizeBytes: resource.MiB}))
 	create(&argonv1.CreateVolumeRequest{Name: "from-image", Image: "disk"})
 
 	for _, name := range []string{"empty", "root", "attached"} {
-		create(&argonv1.CreateVolumeRequest{Name: name, SizeBytes: ops.MiB})
+		create(&argonv1.CreateVolumeRequest{Name: name, SizeBytes: resource.MiB})
 	}
 	w.must(second(call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "vm", Stopped: true, Spec: &argonv1.MachineSpec{VolumeIds: []string{"root"}}})))
 	w.must(second(call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "vm", Attach: []string{"attached"}})))

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/ops/watchops"
+	"github.com/argon-cluster/argon/internal/resource/watch"
 )
 
 func (w taskFixture) watchCluster() *connect.ServerStreamForClient[argonv1.WatchClusterResponse] {
@@ -54,7 +54,7 @@ func TestWatchClusterSurvivesQuorumLoss(t *testing.T) {
 
 func TestWatchClusterLimitsStreams(t *testing.T) {
 	w := newTaskFixture(t)
-	for range watchops.MaxStreams {
+	for range watch.MaxStreams {
 		if stream := w.watchCluster(); !stream.Receive() {
 			t.Fatal(stream.Err())
 		}

@@ -14,7 +14,7 @@ import (
 func TestWatchMachine(t *testing.T) {
 	w := newFixture(t)
 	m := &argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}}
-	w.must(w.parts.Store.Machines.Create(t.Context(), m))
+	w.must(w.env.Store.Machines.Create(t.Context(), m))
 	watch, err := w.machines.WatchMachine(t.Context(), &argonv1.WatchMachineRequest{Name: "web"})
 	w.must(err)
 	defer watch.Close()
@@ -28,14 +28,14 @@ func TestWatchMachine(t *testing.T) {
 		t.Errorf("first state = %v", got)
 	}
 	// A change to another machine sends nothing, so the next message is about this machine.
-	w.must(w.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Name: "other"}}))
+	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Name: "other"}}))
 	m = proto.CloneOf(m)
 	m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING}
-	w.must(w.parts.Store.Machines.Put(t.Context(), m))
+	w.must(w.env.Store.Machines.Put(t.Context(), m))
 	if got := next(); got != argonv1.MachineState_MACHINE_STATE_RUNNING {
 		t.Errorf("second state = %v", got)
 	}
-	w.must(w.parts.Store.Machines.Delete(t.Context(), m))
+	w.must(w.env.Store.Machines.Delete(t.Context(), m))
 	if watch.Receive() {
 		t.Errorf("message after removal: %v", watch.Msg())
 	}
@@ -44,7 +44,7 @@ func TestWatchMachine(t *testing.T) {
 
 func TestWatchVolume(t *testing.T) {
 	w := newFixture(t)
-	w.must(w.parts.Store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: "db"}}))
+	w.must(w.env.Store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: "db"}}))
 	watch, err := w.volumes.WatchVolume(t.Context(), &argonv1.WatchVolumeRequest{Name: "db"})
 	w.must(err)
 	defer watch.Close()

@@ -10,7 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/control/ops/machineops"
+	"github.com/argon-cluster/argon/internal/resource/machines"
 )
 
 // maxFrame is the maximum size of a message from the browser. A viewer sends only input events.
@@ -35,7 +35,7 @@ func (a *API) webDisplay(w http.ResponseWriter, r *http.Request) {
 		return // Accept has already written the response.
 	}
 	socket.SetReadLimit(maxFrame)
-	err = machineops.Pipe(ctx, screen, nil, func() ([]byte, error) {
+	err = machines.Pipe(ctx, screen, nil, func() ([]byte, error) {
 		_, data, err := socket.Read(ctx)
 		if err != nil {
 			_ = screen.Close() // The viewer has disconnected.
@@ -54,11 +54,11 @@ func (a *API) webScreen(ctx context.Context, r *http.Request) (io.ReadWriteClose
 	if err := a.authorize(ctx, argonv1connect.MachineServiceDisplayProcedure); err != nil {
 		return nil, err
 	}
-	p, err := a.parts()
+	env, err := a.env()
 	if err != nil {
 		return nil, err
 	}
-	return machineops.OpenDisplay(ctx, p, r.URL.Query().Get("machine"))
+	return machines.OpenDisplay(ctx, env, r.URL.Query().Get("machine"))
 }
 
 // webStatus maps a Connect code to an HTTP status.

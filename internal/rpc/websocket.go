@@ -11,7 +11,7 @@ import (
 	"github.com/coder/websocket"
 
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // Browsers cannot stream a request body, so they call bidirectional RPCs through a WebSocket at
@@ -28,7 +28,7 @@ const (
 
 func serveWebSocket(w http.ResponseWriter, r *http.Request, api http.Handler) {
 	procedure := strings.TrimPrefix(r.URL.Path, webSocketPrefix)
-	if method := methodOf(procedure); method == nil || !method.IsStreamingClient() || ops.CallerFrom(r.Context()).Server() != nil {
+	if method := methodOf(procedure); method == nil || !method.IsStreamingClient() || resource.CallerFrom(r.Context()).Server() != nil {
 		http.NotFound(w, r)
 		return
 	}

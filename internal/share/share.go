@@ -3,7 +3,7 @@
 //
 // A share is a replicated XFS volume that NFS-Ganesha exports over NFS 4.1 and 4.2 (RFC 8881, RFC
 // 7862). Running Ganesha belongs in share/fileserver, and mounting in share/nfsmount. Deriving a
-// share's clients from the catalog belongs in control/workload/shares. See docs/decisions/0087.
+// share's clients from the catalog belongs in share/sharerecord. See docs/decisions/0087.
 //
 // A share in a Ceph store is a CephFS subvolume instead, which apps and servers mount directly; see
 // share/cephmount and docs/decisions/0090.

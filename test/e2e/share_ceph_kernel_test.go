@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -64,5 +64,5 @@ func TestCephShareOnDebian(t *testing.T) {
 func (c cephShare) kernelClient() string {
 	res, err := c.API(c.S(1)).Apps.GetApp(c.T.Context(), &argonv1.GetAppRequest{Name: "kernel"})
 	must(c.T, err)
-	return shares.CephHostname(res.GetApp().GetInstances()[0].GetMachine())
+	return sharerecord.CephHostname(res.GetApp().GetInstances()[0].GetMachine())
 }

@@ -25,8 +25,8 @@ import (
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
-	"github.com/argon-cluster/argon/internal/control/controller"
-	"github.com/argon-cluster/argon/internal/control/quarantine"
+	"github.com/argon-cluster/argon/internal/controller"
+	"github.com/argon-cluster/argon/internal/catalog/quarantine"
 	"github.com/argon-cluster/argon/internal/host/panics"
 )
 

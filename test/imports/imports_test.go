@@ -23,7 +23,8 @@ const (
 // layers lists the folders of internal from top to bottom. A package may import only its own folder
 // and the folders after it.
 var layers = []string{
-	"cli", "daemon", "rpc", "agent", "compose", "control", "app", "share", "backup", "image", "network", "hypervisor", "cluster", "volume", "catalog", "host",
+	"cli", "daemon", "rpc", "apply", "agent", "controller", "resource", "auth", "schedule",
+	"app", "share", "backup", "image", "network", "hypervisor", "cluster", "volume", "catalog", "host",
 }
 
 func TestImportOrder(t *testing.T) {

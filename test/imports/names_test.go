@@ -17,8 +17,8 @@ import (
 func TestBackgroundLookupsNameAProject(t *testing.T) {
 	lookup := regexp.MustCompile(`catalog\.Named\(&[\w.()]+\.(Machines|Apps|Volumes|Images|Secrets|Networks|Checkpoints),`)
 	exempt := []string{
-		"internal/control/ops/", "internal/control/backupjob/", "internal/control/trace/", "internal/control/workload/shares/", // Callers select the project.
-		"internal/agent/cephclient/", "internal/control/cephstore/", // The keys of stores are in the default project.
+		"internal/resource/", "internal/controller/backupjob/", "internal/share/sharerecord/", // Callers select the project.
+		"internal/agent/cephclient/", "internal/controller/cephstore/", // The keys of stores are in the default project.
 	}
 	err := fs.WalkDir(os.DirFS(root), "internal", func(name string, _ fs.DirEntry, err error) error {
 		if err != nil || path.Ext(name) != ".go" || strings.HasSuffix(name, "_test.go") || slices.ContainsFunc(exempt, func(dir string) bool { return strings.HasPrefix(name, dir) }) {

@@ -16,10 +16,10 @@ import (
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/invariant"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/tenancy"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/resource/invariant"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -38,7 +38,7 @@ func checkOutcome(ctx context.Context, step Step, err error) error {
 	switch {
 	case ctx.Err() != nil:
 		return errors.New("the call has not returned")
-	case connect.IsWireError(err) && client.DetailOf(err).GetReason() == ops.ReasonInternal:
+	case connect.IsWireError(err) && client.DetailOf(err).GetReason() == resource.ReasonInternal:
 		return err
 	case err == nil && step.Corruption == unknownField:
 		return errors.New("the server has accepted an unknown field")
@@ -149,9 +149,9 @@ func CheckChange(before, after *catalog.State) error {
 // be stopping when their replacements start.
 func lastingUsage(st *catalog.State) tenancy.Usage {
 	rest := st.Clone()
-	for g := range st.Apps.InProject() {
-		for m := range st.InstancesOf(g.GetMeta().GetId()) {
-			if !record.ToRun(m) || apps.IsSurplus(st, m) && m.GetInstanceOf().GetRevision() != g.GetRevision() {
+	for app := range st.Apps.InProject() {
+		for m := range st.InstancesOf(app.GetMeta().GetId()) {
+			if !record.ToRun(m) || appplan.IsSurplus(st, m) && m.GetInstanceOf().GetRevision() != app.GetRevision() {
 				m = proto.CloneOf(m)
 				m.Run, m.Assignment = nil, nil
 				rest.Machines.Put(m.GetMeta().GetId(), m)

@@ -22,7 +22,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/controller"
+	"github.com/argon-cluster/argon/internal/controller"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/test/random/simcluster"
 )

@@ -15,7 +15,7 @@ import (
 	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/lease"
-	"github.com/argon-cluster/argon/internal/control/whatif"
+	"github.com/argon-cluster/argon/internal/controller/whatif"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"

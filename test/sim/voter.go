@@ -21,7 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
-	"github.com/argon-cluster/argon/internal/control/controller"
+	"github.com/argon-cluster/argon/internal/controller"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // This file provides the extra services that only the bus app gets.
@@ -48,7 +48,7 @@ func (s *Services) accounts(ctx context.Context) iter.Seq[[]string] {
 			changed := s.view.Changed()
 			st, changes := feed.Take()
 			if affectsApps(changes) {
-				list := apps.Accounts(st)
+				list := appplan.Accounts(st)
 				if !slices.Equal(list, last) && !yield(list) {
 					return
 				}

@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
-	"github.com/argon-cluster/argon/internal/control/keyrotation"
+	"github.com/argon-cluster/argon/internal/controller/keyrotation"
 	"github.com/argon-cluster/argon/internal/network/dhcp"
 )
 
@@ -47,7 +47,7 @@ func (s *Services) signAtVoter(ctx context.Context, instanceID string, publicKey
 	return signed, err
 }
 
-// SignCertificate implements ops.Parts.SignCertificate.
+// SignCertificate implements resource.Env.SignCertificate.
 func (s *Services) SignCertificate(instanceID string, publicKey []byte) (credential.Signed, error) {
 	ca, owner, err := s.caFor(instanceID)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/dataport"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -78,9 +78,9 @@ func (s *Services) Run(ctx context.Context) error {
 func (s *Services) ServeTunnel(ctx context.Context, conn net.Conn, serverID string) error {
 	return s.messages.ServeTunnel(ctx, conn, func(ctx context.Context, instanceID string) (string, <-chan struct{}) {
 		changed := s.view.ChangedAmong(catalog.KindMachine)
-		account := apps.AccountOn(s.view.State(), instanceID, serverID)
+		account := appplan.AccountOn(s.view.State(), instanceID, serverID)
 		if account == "" && s.view.Sync(ctx) == nil { // the assignment may be newer than the view
-			account = apps.AccountOn(s.view.State(), instanceID, serverID)
+			account = appplan.AccountOn(s.view.State(), instanceID, serverID)
 		}
 		return account, changed
 	})

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/cephmount"
 	"github.com/argon-cluster/argon/internal/share/hostmount"
@@ -33,29 +33,29 @@ const cephTimeout = time.Minute
 // instance's persistent directory on this server.
 func AddShares(ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m *argonv1.Machine, dir string, to *container.Spec) (err error) {
 	st = st.InProjectOf(m)
-	if to.Shares, err = shares.Mounts(st, m); err != nil {
+	if to.Shares, err = sharerecord.Mounts(st, m); err != nil {
 		return err
 	}
-	gateway := shares.NeedsOf(st, m).CephGateway
+	gateway := sharerecord.NeedsOf(st, m).CephGateway
 	if gateway {
 		to.Shares = []share.Mount{{Name: m.GetMeta().GetName(), Path: share.SubvolumeDir}}
 	}
 	stores := map[string]bool{}
 	for i := range to.Shares {
 		mount := &to.Shares[i]
-		if !shares.InCeph(st, mount.Name) {
+		if !sharerecord.InCeph(st, mount.Name) {
 			continue
 		}
-		if mount.Ceph, err = PrepareCephMount(ctx, st, ceph, *mount, shares.CephHostname(m)); err != nil {
+		if mount.Ceph, err = PrepareCephMount(ctx, st, ceph, *mount, sharerecord.CephHostname(m)); err != nil {
 			return fmt.Errorf("mount share %s: %w", mount.Name, err)
 		}
 		to.StorageNetwork = fmt.Sprintf("/proc/%d/ns/net", os.Getpid())
-		stores[shares.Named(st, mount.Name).GetSubvolume().GetStore()] = true
+		stores[sharerecord.Named(st, mount.Name).GetSubvolume().GetStore()] = true
 	}
 	if len(stores) == 0 {
 		return nil
 	}
-	if err := evictPredecessor(ctx, ceph, stores, dir, shares.CephHostname(m)); err != nil {
+	if err := evictPredecessor(ctx, ceph, stores, dir, sharerecord.CephHostname(m)); err != nil {
 		return fmt.Errorf("end the CephFS sessions of the previous container: %w", err)
 	}
 	if !gateway {
@@ -92,14 +92,14 @@ func evictPredecessor(ctx context.Context, ceph *cephclient.Clients, stores map[
 func PrepareCephMount(ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m share.Mount, hostname string) (*share.CephAccess, error) {
 	ctx, cancel := context.WithTimeout(ctx, cephTimeout)
 	defer cancel()
-	g := shares.Named(st, m.Name)
-	id, store := g.GetMeta().GetId(), g.GetSubvolume().GetStore()
+	app := sharerecord.Named(st, m.Name)
+	id, store := app.GetMeta().GetId(), app.GetSubvolume().GetStore()
 	client, err := ceph.Client(ctx, store)
 	if err != nil {
 		return nil, err
 	}
 	a := &share.CephAccess{
-		User: cephfs.User(id, m.ReadOnly), FileSystem: client.FileSystem, Path: g.GetSubvolume().GetPath(), Hostname: hostname, FUSE: !cephmount.InKernel(),
+		User: cephfs.User(id, m.ReadOnly), FileSystem: client.FileSystem, Path: app.GetSubvolume().GetPath(), Hostname: hostname, FUSE: !cephmount.InKernel(),
 	}
 	connection := catalog.Named(&st.Stores, store).GetCeph()
 	if a.Monitors, err = cephfs.Monitors(ctx, connection.GetMonitors()); err != nil {
@@ -134,9 +134,9 @@ func ReleaseMountPoints(ctx context.Context, view *catalog.View, serverID string
 }
 
 func hasServerMount(st *catalog.State, serverID, path string) bool {
-	for g := range st.AppsEverywhere() {
-		if at := record.ServerMount(g.GetSpec().GetTemplate()); at.GetServerId() == serverID && at.GetPath() == path {
-			return g.GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED
+	for app := range st.AppsEverywhere() {
+		if at := record.ServerMount(app.GetSpec().GetTemplate()); at.GetServerId() == serverID && at.GetPath() == path {
+			return app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED
 		}
 	}
 	return false

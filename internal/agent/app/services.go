@@ -23,7 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/host/nofollow"
 	"github.com/argon-cluster/argon/internal/share"
 )
@@ -87,7 +87,7 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return containerdriver.Service{}, err
 	}
-	client := bus.Client{InstanceID: instanceID, Account: apps.Account(c.GetMeta().GetProject(), who.App, c.GetSpec().GetContainer())}
+	client := bus.Client{InstanceID: instanceID, Account: appplan.Account(c.GetMeta().GetProject(), who.App, c.GetSpec().GetContainer())}
 	sockets := map[string]func(context.Context, net.Listener) error{
 		services.SocketName: func(ctx context.Context, l net.Listener) error { return s.clusterServices.Serve(ctx, l, who) },
 		bus.SocketName:      func(ctx context.Context, l net.Listener) error { return s.messages.Serve(ctx, l, client) },
@@ -139,8 +139,8 @@ func identify(st *catalog.State, c *argonv1.Machine) services.Instance {
 		AppID: c.GetInstanceOf().GetAppId(), App: c.GetInstanceOf().GetApp(), Index: int(c.GetInstanceOf().GetNumber()),
 		Epoch: c.GetAssignment().GetEpoch(), Server: on.GetMeta().GetName(), Zone: on.GetZone(),
 	}
-	if g := st.Apps.Get(who.AppID); g != nil {
-		who.Instances = len(apps.Slots(st, g))
+	if app := st.Apps.Get(who.AppID); app != nil {
+		who.Instances = len(appplan.Slots(st, app))
 	}
 	return who
 }

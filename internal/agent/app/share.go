@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/fileserver"
 )
@@ -81,7 +81,7 @@ func (s *Services) sendExports(ctx context.Context, w io.Writer, instanceID stri
 		st := s.view.State()
 		// Once the file server is assigned elsewhere, its record no longer describes this container.
 		if m := st.Machines.Get(instanceID); m.GetAssignment().GetServerId() == s.serverID {
-			if e := shares.Export(st, m); !reflect.DeepEqual(last, &e) {
+			if e := sharerecord.Export(st, m); !reflect.DeepEqual(last, &e) {
 				if err := out.Encode(e); err != nil {
 					return err
 				}

@@ -2,7 +2,7 @@
 // prepares their data, has the supervisor run them, and erases them when the record says so.
 //
 // A missing record never erases anything, because the catalog may have been restored from a backup.
-// Decisions about the Ceph cluster belong to package control/cephstore.
+// Decisions about the Ceph cluster belong to package controller/cephstore.
 package cephnode
 
 import (
@@ -23,9 +23,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
-	"github.com/argon-cluster/argon/internal/control/cephstore"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/proc"
+	"github.com/argon-cluster/argon/internal/schedule/cephlayout"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 )
@@ -104,7 +104,7 @@ func (r *Reconciler) reconcile(ctx context.Context, st *catalog.State) error {
 	}
 	p := pass{Reconciler: r, store: s, node: deploy.Node{
 		Dir: filepath.Join(r.Dir, s.GetCeph().GetFsid()), RunDir: r.RunDir, FSID: s.GetCeph().GetFsid(), Monitors: s.GetCeph().GetMonitors(),
-		Address: server.GetAddress(), Location: cephstore.Location(st, s, server),
+		Address: server.GetAddress(), Location: cephlayout.Location(st, s, server),
 	}}
 	if s.GetRemoving() {
 		return p.destroy(ctx)
@@ -191,7 +191,7 @@ func mayRun(d *argonv1.CephDeployment, daemon deploy.Daemon) bool {
 			return disk.GetPhase() >= cephrecord.OSDActive && disk.GetPhase() <= cephrecord.OSDDrained
 		}
 	}
-	return d.GetBootstrapped() && !cephstore.Retired(d, daemon.ID)
+	return d.GetBootstrapped() && !cephlayout.Retired(d, daemon.ID)
 }
 
 // runDaemons starts and stops the prepared daemons, and deletes the data of retired monitors.
@@ -210,7 +210,7 @@ func (p pass) runDaemons(ctx context.Context) error {
 		return err
 	}
 	for _, d := range daemons {
-		if cephstore.Retired(p.store.GetDeployment(), d.ID) {
+		if cephlayout.Retired(p.store.GetDeployment(), d.ID) {
 			err = errors.Join(err, p.node.Remove(d))
 		}
 	}

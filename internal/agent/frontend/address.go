@@ -12,8 +12,9 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/consoleip"
+	"github.com/argon-cluster/argon/internal/controller/webconsole"
 	"github.com/argon-cluster/argon/internal/network/vip"
+	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 )
 
 const (
@@ -122,7 +123,7 @@ func (a Address) report(ctx context.Context, st *catalog.State, problem string) 
 	if st.Cluster.GetConsole().GetIpProblem() == problem {
 		return
 	}
-	if err := consoleip.Record(ctx, a.Store, a.View, st.Cluster, a.ServerID, problem); err != nil && ctx.Err() == nil {
+	if err := webconsole.RecordIP(ctx, a.Store, a.View, st.Cluster, a.ServerID, problem); err != nil && ctx.Err() == nil {
 		a.Log.Warn("failed to report console IP status", "problem", problem, "err", err)
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
-	"github.com/argon-cluster/argon/internal/control/consolecert"
-	"github.com/argon-cluster/argon/internal/control/consoleip"
+	"github.com/argon-cluster/argon/internal/resource/consolecert"
+	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 )
 
 const (

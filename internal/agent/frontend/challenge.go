@@ -10,7 +10,8 @@ import (
 	"golang.org/x/net/netutil"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/consolecert"
+	"github.com/argon-cluster/argon/internal/controller/webconsole"
+	"github.com/argon-cluster/argon/internal/resource/consolecert"
 )
 
 // These limits protect the challenge port, which is open to unauthenticated clients.
@@ -30,7 +31,7 @@ type Challenges struct {
 // Run runs until ctx is done.
 func (c Challenges) Run(ctx context.Context) error {
 	for failed := ""; ctx.Err() == nil; {
-		address := consolecert.ChallengeAddress(c.Vault.View.State(), c.ServerID)
+		address := webconsole.ChallengeAddress(c.Vault.View.State(), c.ServerID)
 		if address == "" {
 			c.awaitOtherAddress(ctx, address)
 			continue
@@ -53,7 +54,7 @@ func (c Challenges) Run(ctx context.Context) error {
 func (c Challenges) awaitOtherAddress(ctx context.Context, address string) {
 	for ctx.Err() == nil {
 		changed := c.Vault.View.ChangedAmong(catalog.KindCluster, catalog.KindServer)
-		if consolecert.ChallengeAddress(c.Vault.View.State(), c.ServerID) != address {
+		if webconsole.ChallengeAddress(c.Vault.View.State(), c.ServerID) != address {
 			return
 		}
 		wait(ctx, changed, nil)
@@ -62,7 +63,7 @@ func (c Challenges) awaitOtherAddress(ctx context.Context, address string) {
 
 func (c Challenges) serve(ln net.Listener) {
 	server := &http.Server{
-		Handler: c.Vault.ChallengeHandler(), ReadTimeout: challengeTimeout, WriteTimeout: challengeTimeout, MaxHeaderBytes: maxChallengeHeaderBytes,
+		Handler: webconsole.ChallengeHandler(c.Vault), ReadTimeout: challengeTimeout, WriteTimeout: challengeTimeout, MaxHeaderBytes: maxChallengeHeaderBytes,
 		ErrorLog: slog.NewLogLogger(c.Log.Handler(), slog.LevelDebug),
 	}
 	server.SetKeepAlivesEnabled(false)

@@ -10,7 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/secrets"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 	"github.com/argon-cluster/argon/internal/image/seed"
 )
@@ -35,7 +35,7 @@ func (s Seeds) Write(ctx context.Context, dir string, m *argonv1.Machine) (strin
 			return "", err
 		}
 	}
-	mounts, err := shares.Mounts(s.State(), m)
+	mounts, err := sharerecord.Mounts(s.State(), m)
 	if err != nil {
 		return "", err
 	}

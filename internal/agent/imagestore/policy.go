@@ -4,7 +4,7 @@ import (
 	"net/netip"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/control/consoleip"
+	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 

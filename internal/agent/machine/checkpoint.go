@@ -7,7 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -104,6 +104,6 @@ func beingSuspended(st *catalog.State, m *argonv1.Machine) bool {
 	if !record.ToSuspend(m) {
 		return false
 	}
-	c := machines.PendingCheckpoint(st, m)
+	c := workload.PendingCheckpoint(st, m)
 	return c.GetState() == cpTaking && record.ForSuspend(c)
 }

@@ -3,7 +3,7 @@
 // checkpoints, and reports machine status. These tasks are in one package because they share one
 // state machine per guest (phase.go).
 //
-// Volume attachments belong to agent/volume, the choice of a server to control/placement, and
+// Volume attachments belong to agent/volume, the choice of a server to schedule/placement, and
 // everything specific to a hypervisor to its driver.
 //
 // A guest is named after its machine and the epoch it was started for (GuestID), so a restarted

@@ -10,14 +10,14 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
 // healthOf returns the health check of an app instance, or nil if it has none.
 func healthOf(st *catalog.State, m *argonv1.Machine) *hypervisor.Health {
 	c := m.GetSpec().GetContainer()
-	h := apps.HealthCheck(st, c, m.GetInstanceOf().GetRun() > 0)
+	h := appplan.HealthCheck(st, c, m.GetInstanceOf().GetRun() > 0)
 	if h == nil {
 		return nil
 	}

@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/placement"
-	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
@@ -47,8 +47,8 @@ func (rc *Reconciler) Guest(machineID string) (hypervisor.Guest, error) {
 // that made an update fail.
 func (p *Pass) forgetConsoles() {
 	failed := map[string]bool{}
-	for g := range p.plan.State.AppsFailedOn(p.rc.ServerID) {
-		failed[g.GetFailedUpdate().GetInstanceId()] = true
+	for app := range p.plan.State.AppsFailedOn(p.rc.ServerID) {
+		failed[app.GetFailedUpdate().GetInstanceId()] = true
 	}
 	for id := range p.rc.table.consoles {
 		if p.plan.State.Machines.Get(id) == nil && p.rc.table.machines[id] == nil && !failed[id] {
@@ -394,7 +394,7 @@ func (rc *Reconciler) driverFor(m *argonv1.Machine) (hypervisor.Hypervisor, hype
 // accelerationFor returns the acceleration with which this server boots a machine.
 func (rc *Reconciler) accelerationFor(m *argonv1.Machine) (hypervisor.Acceleration, error) {
 	st := rc.View.State()
-	platform, server := machines.PlatformOf(st, m), st.Servers.Get(rc.ServerID)
+	platform, server := workload.PlatformOf(st, m), st.Servers.Get(rc.ServerID)
 	switch {
 	case record.IsContainer(m):
 		return hypervisor.Host, nil

@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload/machines"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
 )
@@ -44,7 +44,7 @@ func (cp *checkpoints) checkMemory(ctx context.Context, st *catalog.State, m *ar
 	if c == nil {
 		return unusableError{errors.New("checkpoint no longer exists")}
 	}
-	if why := machines.Unusable(st, c); why != "" {
+	if why := workload.Unusable(st, c); why != "" {
 		return unusableError{fmt.Errorf("checkpoint %s: %s", c.GetMeta().GetName(), why)}
 	}
 	return cp.withMemory(ctx, m, c, "checked", func(r io.Reader) error {

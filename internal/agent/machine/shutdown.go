@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
 
 // shutDownPoll is how often ShutDown checks whether all guests have exited.

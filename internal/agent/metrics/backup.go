@@ -6,7 +6,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 )
 
 var (
@@ -27,15 +27,15 @@ var (
 
 // collectBackups reports the state of backups from the catalog. It does not contact any target.
 func collectBackups(out chan<- prometheus.Metric, st *catalog.State) {
-	out <- gauge(backupUncovered, len(backups.Uncovered(st)))
+	out <- gauge(backupUncovered, len(backupplan.Uncovered(st)))
 	for t := range st.BackupTargets.Values() {
 		out <- gauge(targetDamaged, len(t.GetDamagedBackupIds()), t.GetMeta().GetName())
 		out <- gauge(targetStored, t.GetStoredBytes(), t.GetMeta().GetName())
 	}
-	statuses := backups.Statuses(st)
+	statuses := backupplan.Statuses(st)
 	for p := range st.BackupPolicies.Values() {
-		for _, j := range backups.PolicyJobs(st, p) {
-			collectSubject(out, j.GetPolicy(), j.GetSubject(), statuses[backups.PurposeOf(j)])
+		for _, j := range backupplan.PolicyJobs(st, p) {
+			collectSubject(out, j.GetPolicy(), j.GetSubject(), statuses[backupplan.PurposeOf(j)])
 		}
 	}
 	jobs := map[[2]string]int{}
@@ -47,7 +47,7 @@ func collectBackups(out chan<- prometheus.Metric, st *catalog.State) {
 	}
 }
 
-func collectSubject(out chan<- prometheus.Metric, policy string, s *argonv1.BackupSubject, status backups.Status) {
+func collectSubject(out chan<- prometheus.Metric, policy string, s *argonv1.BackupSubject, status backupplan.Status) {
 	project, failed := "", 0
 	if s.GetKind() != catalog.KindCluster {
 		project = record.ProjectName(s.GetProject())

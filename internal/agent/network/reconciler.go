@@ -14,7 +14,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
-	"github.com/argon-cluster/argon/internal/control/consoleip"
+	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/hypervisor"

@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 	device "github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/lineage"

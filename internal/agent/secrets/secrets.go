@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -205,7 +205,7 @@ func (m *Manager) Resolve(ctx context.Context, of *argonv1.Machine) (f Resolved,
 		case err != nil:
 			return f, err
 		case use.GetVariable() == "":
-			mode, err := apps.SecretMode(use)
+			mode, err := appplan.SecretMode(use)
 			if err != nil {
 				return f, fmt.Errorf("secret %s: %w", use.GetName(), err)
 			}

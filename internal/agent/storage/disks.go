@@ -101,7 +101,7 @@ func (d *Disks) openOrLose(disk *disks.Disk) {
 	}
 }
 
-// Inspect implements ops.Disks. It refuses a disk if any replica on it also exists on another disk
+// Inspect implements resource.Disks. It refuses a disk if any replica on it also exists on another disk
 // of this server.
 func (d *Disks) Inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error) {
 	found, err := d.host.Inspect(ctx, path)
@@ -113,7 +113,7 @@ func (d *Disks) Inspect(ctx context.Context, path string) (*argonv1.AddDiskRespo
 	return found, err
 }
 
-// Add implements ops.Disks.
+// Add implements resource.Disks.
 func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1.Disk) (*argonv1.AddDiskResponse, error) {
 	return d.host.Add(ctx, path, class, recorded, d.openOrLose)
 }

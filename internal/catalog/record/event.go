@@ -14,8 +14,8 @@ func MachineEvent(m *argonv1.Machine, severity argonv1.Severity, reason, message
 
 // AppEvent returns an event about an app. For a share, "app-" in the reason is replaced with
 // "share-".
-func AppEvent(g *argonv1.App, severity argonv1.Severity, reason, message string) *argonv1.Event {
-	return event(AppNoun(g), g.GetMeta(), severity, strings.Replace(reason, "app-", AppNoun(g)+"-", 1), message)
+func AppEvent(app *argonv1.App, severity argonv1.Severity, reason, message string) *argonv1.Event {
+	return event(AppNoun(app), app.GetMeta(), severity, strings.Replace(reason, "app-", AppNoun(app)+"-", 1), message)
 }
 
 // VolumeEvent returns an event about a volume.

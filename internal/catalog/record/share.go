@@ -17,11 +17,11 @@ func ServerMount(s *argonv1.MachineSpec) *argonv1.ServerMount {
 func IsFileServer(s *argonv1.MachineSpec) bool { return s.GetContainer().GetExport() != nil }
 
 // IsShare reports whether an app is the record of a share (docs/decisions/0087).
-func IsShare(g *argonv1.App) bool { return IsFileServer(g.GetSpec().GetTemplate()) }
+func IsShare(app *argonv1.App) bool { return IsFileServer(app.GetSpec().GetTemplate()) }
 
 // AppNoun returns the user-facing noun for an app record: "app" or "share".
-func AppNoun(g *argonv1.App) string {
-	if IsShare(g) {
+func AppNoun(app *argonv1.App) string {
+	if IsShare(app) {
 		return "share"
 	}
 	return "app"

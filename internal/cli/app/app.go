@@ -23,7 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/secret"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/workload"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // NewCommand returns the "argon app" command.
@@ -118,11 +118,11 @@ func setApp(ctx context.Context, sess *session.Session, c *client.Client, req *a
 	if err != nil {
 		return 0, err
 	}
-	g := now.GetApp().GetApp()
-	if err := change(g.GetSpec()); err != nil {
+	app := now.GetApp().GetApp()
+	if err := change(app.GetSpec()); err != nil {
 		return 0, err
 	}
-	req.Spec, req.Revision = g.GetSpec(), g.GetMeta().GetRevision()
+	req.Spec, req.Revision = app.GetSpec(), app.GetMeta().GetRevision()
 	set, err := c.Apps.SetApp(ctx, req)
 	sess.Warn(set.GetWarnings())
 	return set.GetApp().GetApp().GetRevision(), err
@@ -324,7 +324,7 @@ var Details = []output.Column[*argonv1.AppView]{
 		return output.Plain("auto")
 	}},
 	{Name: "update deadline", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(output.Duration(apps.UpdateDeadline(v.GetApp().GetSpec())))
+		return output.Plain(output.Duration(appplan.UpdateDeadline(v.GetApp().GetSpec())))
 	}},
 	{Name: "shares", Value: func(v *argonv1.AppView) output.Cell {
 		return output.Plain(workload.FormatShares(v.GetApp().GetSpec().GetTemplate().GetShares()))

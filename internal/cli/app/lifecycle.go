@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // lifecycleFlags holds the flags for the health check, the update order, dependencies and backup hooks.
@@ -75,7 +75,7 @@ func (l *lifecycleFlags) readHealth(given func(string) bool, c *argonv1.Containe
 		if err != nil {
 			return err
 		}
-		if !apps.HasProbe(probe) {
+		if !appplan.HasProbe(probe) {
 			h = probe // "image" and "none" also reset the options.
 		}
 		h.HttpPath, h.Port, h.Command, h.Disabled = probe.GetHttpPath(), probe.GetPort(), probe.GetCommand(), probe.GetDisabled()
@@ -121,7 +121,7 @@ func parseProbe(text string) (*argonv1.HealthCheck, error) {
 	case kind == "tcp" && validPort && path == "":
 		h.Port = uint32(port)
 	}
-	if !apps.HasProbe(h) {
+	if !appplan.HasProbe(h) {
 		return nil, fmt.Errorf("invalid --health %q (want %s)", text, probeSyntax)
 	}
 	return h, nil
@@ -183,7 +183,7 @@ func updateOrderCell(v *argonv1.AppView) output.Cell {
 	switch s := v.GetApp().GetSpec(); {
 	case s.GetJob() != nil || s.GetUpdateOrder() != argonv1.UpdateOrder_UPDATE_ORDER_UNSPECIFIED:
 		return output.Plain(record.FormatEnum(s.GetUpdateOrder()))
-	case apps.StartsFirst(s):
+	case appplan.StartsFirst(s):
 		return output.Plain("auto (start-first if there is capacity)")
 	}
 	return output.Plain("auto (stop-first)")
@@ -204,7 +204,7 @@ func dependenciesCell(v *argonv1.AppView) output.Cell {
 // instanceNote describes an instance's part in an update, or else its last failure.
 func instanceNote(m *argonv1.Machine) string {
 	switch failure := m.GetStatus().GetLastFailure(); {
-	case apps.AwaitsImage(m):
+	case appplan.AwaitsImage(m):
 		return "fetching and unpacking the new image"
 	case m.GetInstanceOf().GetWithdrawn() != nil && record.Healthy(m):
 		return "draining connections"

@@ -5,13 +5,13 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // appProblem returns the problem that is reported for the app as a whole. If there is none, it
 // describes the app's first failed instance, or else an update that was rolled back.
 func appProblem(v *argonv1.AppView) string {
-	if problem := apps.Blocker(v.GetApp()); problem != "" {
+	if problem := appplan.Blocker(v.GetApp()); problem != "" {
 		return problem
 	}
 	for _, m := range v.GetInstances() {

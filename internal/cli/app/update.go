@@ -15,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/workload"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/host/runopts"
 )
 
@@ -101,7 +101,7 @@ func envKey(variable string) string {
 // SecretKey returns the environment variable or file path through which an instance receives a
 // secret.
 func SecretKey(u *argonv1.SecretRef) string {
-	return cmp.Or(u.GetVariable(), path.Clean(cmp.Or(u.GetPath(), apps.SecretsDir+"/"+u.GetName())))
+	return cmp.Or(u.GetVariable(), path.Clean(cmp.Or(u.GetPath(), appplan.SecretsDir+"/"+u.GetName())))
 }
 
 // editApp applies the flags of `app update` to s. networks maps network IDs to names.
@@ -150,7 +150,7 @@ func changedSizes(before []*argonv1.AppVolume, now *argonv1.AppView) []*argonv1.
 			continue
 		}
 		for _, m := range now.GetInstances() {
-			if name := apps.VolumeName(v, m.GetMachine().GetInstanceOf().GetNumber()); slices.Contains(m.GetVolumeNames(), name) {
+			if name := appplan.VolumeName(v, m.GetMachine().GetInstanceOf().GetNumber()); slices.Contains(m.GetVolumeNames(), name) {
 				resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: name, SizeBytes: v.GetSizeBytes()})
 			}
 		}
@@ -167,7 +167,7 @@ func failedResizes(volumeFlags []string, now *argonv1.AppView) []*argonv1.Resize
 	volumes, _ := workload.ParseAppVolumes(volumeFlags) // the update has already parsed them
 	for _, v := range volumes {
 		for _, m := range now.GetInstances() {
-			name := apps.VolumeName(v, m.GetMachine().GetInstanceOf().GetNumber())
+			name := appplan.VolumeName(v, m.GetMachine().GetInstanceOf().GetNumber())
 			failed := slices.ContainsFunc(m.GetMachine().GetStatus().GetDiskSizes(), func(d *argonv1.DiskSize) bool {
 				i := slices.Index(m.GetMachine().GetSpec().GetVolumeIds(), d.GetVolumeId())
 				return i >= 0 && i == slices.Index(m.GetVolumeNames(), name) && d.GetError() != "" && d.GetSizeBytes() == v.GetSizeBytes()

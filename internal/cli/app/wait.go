@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
 	"github.com/argon-cluster/argon/internal/cli/workload"
-	"github.com/argon-cluster/argon/internal/control/workload/apps"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // awaitApp waits until all of an app's instances are in the desired state and then prints the app.
@@ -110,38 +110,38 @@ func (w *appWait) isStable(v *argonv1.AppView, now time.Time) bool {
 	w.readySince = cmp.Or(w.readySince, now)
 	unproven := slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool {
 		s := m.GetMachine().GetStatus()
-		young := now.Sub(s.GetSince().AsTime()) < apps.MinHealthyTime
+		young := now.Sub(s.GetSince().AsTime()) < appplan.MinHealthyTime
 		return record.Running(m.GetMachine()) && (s.GetCrashes() > 0 || w.deployment && young)
 	})
-	return !unproven || now.Sub(w.readySince) >= apps.MinHealthyTime
+	return !unproven || now.Sub(w.readySince) >= appplan.MinHealthyTime
 }
 
 // check reports whether the wait is over. It returns an error if the app will not reach its desired
 // state.
 func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
-	g, noun := v.GetApp(), record.AppNoun(v.GetApp())
-	w.revision = cmp.Or(w.revision, g.GetRevision())
-	for _, r := range g.GetHistory() {
+	app, noun := v.GetApp(), record.AppNoun(v.GetApp())
+	w.revision = cmp.Or(w.revision, app.GetRevision())
+	for _, r := range app.GetHistory() {
 		if r.GetFailure() != "" && r.GetRevision() >= w.revision {
 			return false, fmt.Errorf("%s %s: update failed, rolling back: %s (see `argon app logs %s`)", noun, w.name, r.GetFailure(), w.name)
 		}
 	}
-	if w.onlyStart && (g.GetSpec().GetJob() != nil || g.GetWaitingFor() != "") {
+	if w.onlyStart && (app.GetSpec().GetJob() != nil || app.GetWaitingFor() != "") {
 		return true, nil
 	}
 	if w.flags.NoWait || w.isStable(v, now) {
-		if v.GetFailed() > 0 && g.GetRunEnded() != nil {
+		if v.GetFailed() > 0 && app.GetRunEnded() != nil {
 			return false, fmt.Errorf("%s %s: %d of %d tasks have failed (see `argon app show %s`)", noun, w.name, v.GetFailed(), v.GetDesired(), w.name)
 		}
 		return true, nil
 	}
-	if g.GetUpdatePaused() && (w.flags.Timeout == 0 || w.failedPermanently(v, now)) {
-		return false, fmt.Errorf("%s %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[2]s`; to go back, run `argon app rollback %[2]s`)", noun, w.name, g.GetProblem())
+	if app.GetUpdatePaused() && (w.flags.Timeout == 0 || w.failedPermanently(v, now)) {
+		return false, fmt.Errorf("%s %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[2]s`; to go back, run `argon app rollback %[2]s`)", noun, w.name, app.GetProblem())
 	}
 	if looks := progressLine(v); looks != w.lastProgress {
 		w.lastProgress, w.changed = looks, now
 	}
-	why := apps.Blocker(g)
+	why := appplan.Blocker(app)
 	for _, m := range v.GetInstances() {
 		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" {
 			why = describeInstance(m.GetMachine())
@@ -151,8 +151,8 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 	}
 	if !w.failedPermanently(v, now) {
 		stall := workload.StallTimeout
-		if g.GetUpdating() { // the controller decides when an update has failed
-			stall += apps.UpdateDeadline(g.GetSpec())
+		if app.GetUpdating() { // the controller decides when an update has failed
+			stall += appplan.UpdateDeadline(app.GetSpec())
 		}
 		switch {
 		case w.flags.Timeout > 0 && now.Sub(w.started) >= w.flags.Timeout:
@@ -181,11 +181,11 @@ func (w *appWait) failedPermanently(v *argonv1.AppView, now time.Time) bool {
 
 // AtDesiredState reports whether all instances of a service are healthy, a job has ended, or a stopped app has no guest.
 func AtDesiredState(v *argonv1.AppView) bool {
-	g := v.GetApp()
-	if job := g.GetSpec().GetJob(); job != nil && g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
-		return g.GetRunEnded() != nil || job.GetSchedule() != ""
+	app := v.GetApp()
+	if job := app.GetSpec().GetJob(); job != nil && app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		return app.GetRunEnded() != nil || job.GetSchedule() != ""
 	}
-	if g.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+	if app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return v.GetHealthy() == v.GetDesired() && len(v.GetInstances()) == int(v.GetDesired())
 	}
 	for _, m := range v.GetInstances() {
@@ -210,7 +210,7 @@ func progressLine(v *argonv1.AppView) string {
 		}
 		line += fmt.Sprintf(", %d to be replaced", old)
 	}
-	if p := apps.Blocker(v.GetApp()); p != "" {
+	if p := appplan.Blocker(v.GetApp()); p != "" {
 		line += " (" + p + ")"
 	}
 	return line

@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/compose"
+	"github.com/argon-cluster/argon/internal/apply/compose"
 )
 
 // NewCommand returns the "argon apply" command.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/control/apply"
+	"github.com/argon-cluster/argon/internal/apply"
 )
 
 // readDocuments reads files as the CLI does, and parses them as the server does.

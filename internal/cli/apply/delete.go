@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/compose"
+	"github.com/argon-cluster/argon/internal/apply/compose"
 )
 
 // NewDeleteCommand returns the "argon delete" command.

@@ -147,9 +147,9 @@ func awaitedRevisions(
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return nil, err
 		}
-		g := res.GetApp().GetApp()
-		revisions[d.GetName()] = g.GetRevision()
-		if g.GetUpdatePaused() || g.GetFailedUpdate().GetRevision() == g.GetRevision() {
+		app := res.GetApp().GetApp()
+		revisions[d.GetName()] = app.GetRevision()
+		if app.GetUpdatePaused() || app.GetFailedUpdate().GetRevision() == app.GetRevision() {
 			revisions[d.GetName()]++ // The files may replace the revision that has already failed.
 		}
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
-	"github.com/argon-cluster/argon/internal/control/apply"
+	"github.com/argon-cluster/argon/internal/apply"
 )
 
 // allKinds is the KIND argument that selects every kind.

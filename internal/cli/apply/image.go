@@ -13,7 +13,7 @@ import (
 	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
-	"github.com/argon-cluster/argon/internal/control/apply"
+	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/image"
 )
 

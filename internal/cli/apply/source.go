@@ -14,7 +14,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/compose"
+	"github.com/argon-cluster/argon/internal/apply/compose"
 )
 
 // source holds the flags that select files and a Compose project.

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
-	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 )
 
 // follower waits for jobs and prints their outcome.
@@ -55,7 +55,7 @@ func onlyCopying(j job) bool {
 }
 
 func entryFailed(e entry) bool {
-	return e.GetError() != backups.Skipped && (e.GetError() != "" || e.GetBackupId() == "")
+	return e.GetError() != backupplan.Skipped && (e.GetError() != "" || e.GetBackupId() == "")
 }
 
 // one follows a single job, which JSON and YAML output shows as an object.

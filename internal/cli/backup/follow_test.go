@@ -8,7 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 )
 
 func TestLiveRestoreReturnsEarly(t *testing.T) {
@@ -21,7 +21,7 @@ func TestLiveRestoreReturnsEarly(t *testing.T) {
 		"restored":        {record.JobRestore, []entry{restored}, true, false},
 		"one pending":     {record.JobRecover, []entry{restored, pending}, false, false},
 		"one failed":      {record.JobRecover, []entry{restored, failed}, true, true},
-		"one skipped":     {record.JobRecover, []entry{restored, {BackupId: "d", Error: backups.Skipped}}, true, false},
+		"one skipped":     {record.JobRecover, []entry{restored, {BackupId: "d", Error: backupplan.Skipped}}, true, false},
 		"nothing to copy": {record.JobRestore, []entry{failed}, false, false},
 		"drill":           {record.JobDrill, []entry{restored}, false, false},
 	} {

@@ -21,7 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 )
 
 // This file opens a repository directly, which needs no cluster (invariant B1).
@@ -105,7 +105,7 @@ func (r *repository) matching(ctx context.Context, name, policy string) (list []
 	var subject *argonv1.BackupSubject
 	project := record.ProjectKey(r.sess.Project)
 	if name != "" {
-		if subject, err = backups.ParseSubject(name, project); err != nil {
+		if subject, err = backupplan.ParseSubject(name, project); err != nil {
 			return nil, err
 		}
 	}

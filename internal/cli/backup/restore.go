@@ -19,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/store"
-	"github.com/argon-cluster/argon/internal/control/backups"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 )
 
 func restoreCommand(sess *session.Session) *cobra.Command {
@@ -68,7 +68,7 @@ func awaitStart(ctx context.Context, sess *session.Session, subject *argonv1.Bac
 	switch subject.GetKind() {
 	case catalog.KindMachine:
 		return machine.AwaitStart(ctx, sess, c, subject.GetName(), wait)
-	case catalog.KindApp, backups.KindShare:
+	case catalog.KindApp, backupplan.KindShare:
 		return app.AwaitStart(ctx, sess, c, subject.GetName(), wait)
 	}
 	return nil

@@ -17,7 +17,7 @@ import (
 	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
-	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/image"
 )

@@ -21,7 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/control/invariant"
+	"github.com/argon-cluster/argon/internal/resource/invariant"
 	"github.com/argon-cluster/argon/internal/host"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/control/invariant"
+	"github.com/argon-cluster/argon/internal/resource/invariant"
 )
 
 func checkCommand(sess *session.Session) *cobra.Command {

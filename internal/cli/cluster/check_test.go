@@ -6,7 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/output"
-	"github.com/argon-cluster/argon/internal/control/invariant"
+	"github.com/argon-cluster/argon/internal/resource/invariant"
 )
 
 func TestCheckFailsOnlyForViolations(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/compose"
+	"github.com/argon-cluster/argon/internal/apply/compose"
 )
 
 // NewComposeCommand returns the hidden command that a server runs for each uploaded Compose project.

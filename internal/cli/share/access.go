@@ -15,7 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
 func allowCommand(sess *session.Session) *cobra.Command {
@@ -66,13 +66,13 @@ func (a *accessChange) command(sess *session.Session, cmd *cobra.Command) *cobra
 }
 
 func (a *accessChange) applyToCIDR(ctx context.Context, c *client.Client, name, cidr string) error {
-	prefix, err := shares.ParseCIDR(cidr)
+	prefix, err := sharerecord.ParseCIDR(cidr)
 	if err != nil {
 		return command.WithAdvice(err, "for a machine, use machine/NAME")
 	}
 	return update(ctx, c, &argonv1.SetShareRequest{Name: name, Spec: &argonv1.ShareSpec{}}, func(e *argonv1.ShareExport) error {
 		i := slices.IndexFunc(e.GetAllow(), func(g *argonv1.ShareGrant) bool {
-			p, _ := shares.ParseCIDR(g.GetCidr())
+			p, _ := sharerecord.ParseCIDR(g.GetCidr())
 			return p == prefix
 		})
 		switch {

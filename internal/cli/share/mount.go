@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/control/workload/shares"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/hostmount"
@@ -88,7 +88,7 @@ func localMount(ctx context.Context, sess *session.Session, c *client.Client, na
 	}
 	server = status.GetServer().GetMeta().GetName()
 	v, err := get(ctx, c, name)
-	return server, slices.Contains(v.GetUsers(), shares.ServerUser(server, path)), err
+	return server, slices.Contains(v.GetUsers(), sharerecord.ServerUser(server, path)), err
 }
 
 func unmountCommand(sess *session.Session) *cobra.Command {

@@ -1,5 +1,5 @@
 // Package share implements "argon share", which manages shared file systems. It parses arguments
-// and prints results. Validation belongs in control/ops/shareops.
+// and prints results. Validation belongs in resource/shares.
 package share
 
 import (

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cluster/recovery"
-	"github.com/argon-cluster/argon/internal/control/whatif"
+	"github.com/argon-cluster/argon/internal/controller/whatif"
 )
 
 // scenario describes the server changes to simulate.

@@ -1,5 +1,5 @@
 // Package store implements "argon store", which manages Ceph stores. It parses arguments and Ceph's
-// configuration files, and prints results. Validation belongs in control/ops/storeops.
+// configuration files, and prints results. Validation belongs in resource/stores.
 package store
 
 import (

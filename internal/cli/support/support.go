@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
-	"github.com/argon-cluster/argon/internal/control/ops/supportops"
+	"github.com/argon-cluster/argon/internal/resource/support"
 	"github.com/argon-cluster/argon/internal/daemon"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
@@ -113,7 +113,7 @@ func writeOffline(ctx context.Context, sess *session.Session, cause error, dir s
 	if err != nil {
 		return nil, command.WithAdvice(cause, "read local log: %v", err)
 	}
-	b := supportops.NewBundle(w, dir, sess.Now())
+	b := support.NewBundle(w, dir, sess.Now())
 	missing = []string{b.AddMissing("the cluster's state", command.DescribeError(cause))}
 	return missing, errors.Join(b.Add("servers/this-server/argon.log", logfile.Redact(log.Bytes())), b.Close())
 }

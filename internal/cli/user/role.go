@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/control/authz"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 )
 
 // NewRoleCommand returns the "argon role" command.

@@ -4,5 +4,5 @@
 // three voters. A collector stores each series in fixed-size ring buffers, outside the catalog. A
 // query merges the samples of all live collectors. See decision 0095.
 //
-// Package meter reads the counters, and package metricsops authorizes callers.
+// Package meter reads the counters, and package usage authorizes callers.
 package history

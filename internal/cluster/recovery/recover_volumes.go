@@ -77,8 +77,8 @@ func (r *Recovery) keepRestoredShares(ctx context.Context, store *catalog.Store)
 		if saved.GetSubvolume().GetBackupJobId() == "" {
 			continue
 		}
-		_, err := store.Apps.Update(ctx, id, func(g *argonv1.App) error {
-			g.Subvolume.BackupJobId = ""
+		_, err := store.Apps.Update(ctx, id, func(app *argonv1.App) error {
+			app.Subvolume.BackupJobId = ""
 			return nil
 		})
 		if err != nil {
@@ -96,9 +96,9 @@ func (r *Recovery) restoreLosses() (lines []string) {
 			lines = append(lines, "volume "+v.GetMeta().GetName()+advice)
 		}
 	}
-	for _, g := range byName(&r.State.Apps) {
-		if g.GetSubvolume().GetBackupJobId() != "" {
-			lines = append(lines, "share "+g.GetMeta().GetName()+advice)
+	for _, app := range byName(&r.State.Apps) {
+		if app.GetSubvolume().GetBackupJobId() != "" {
+			lines = append(lines, "share "+app.GetMeta().GetName()+advice)
 		}
 	}
 	return lines

@@ -11,18 +11,18 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/machine"
 )
 
-// Consoles opens the consoles of this server's guests; see ops.Consoles.
+// Consoles opens the consoles of this server's guests; see resource.Consoles.
 type Consoles struct {
 	Agent *agent.Agent
 	Dirs  guestfiles.Dirs
 }
 
-// LastOutput implements ops.Consoles.
+// LastOutput implements resource.Consoles.
 func (c Consoles) LastOutput(machineID string) ([]byte, error) {
 	return c.Dirs.ConsoleLog(machineID)
 }
 
-// Open implements ops.Consoles.
+// Open implements resource.Consoles.
 func (c Consoles) Open(ctx context.Context, machineID string) (io.ReadWriteCloser, error) {
 	g, err := c.Agent.Guest(machineID)
 	if errors.Is(err, machine.ErrNotHere) {

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Guests exposes this server's guests to the API; see ops.Guests.
+// Guests exposes this server's guests to the API; see resource.Guests.
 type Guests struct{ Agent *agent.Agent }
 
 // find returns a machine's guest as T, or an error if the guest does not support that interface.
@@ -26,7 +26,7 @@ func find[T any](g Guests, machineID string) (capability T, err error) {
 	return hypervisor.As[T](guest)
 }
 
-// Display implements ops.Guests.
+// Display implements resource.Guests.
 func (g Guests) Display(ctx context.Context, machineID string) (io.ReadWriteCloser, error) {
 	guest, err := find[hypervisor.Screen](g, machineID)
 	if err != nil {
@@ -35,7 +35,7 @@ func (g Guests) Display(ctx context.Context, machineID string) (io.ReadWriteClos
 	return guest.Display(ctx)
 }
 
-// Screenshot implements ops.Guests.
+// Screenshot implements resource.Guests.
 func (g Guests) Screenshot(ctx context.Context, machineID string) ([]byte, error) {
 	guest, err := find[hypervisor.Screen](g, machineID)
 	if err != nil {
@@ -44,7 +44,7 @@ func (g Guests) Screenshot(ctx context.Context, machineID string) ([]byte, error
 	return guest.Screenshot(ctx)
 }
 
-// Freeze implements ops.Guests.
+// Freeze implements resource.Guests.
 func (g Guests) Freeze(ctx context.Context, machineID string) error {
 	guest, err := find[hypervisor.Freezer](g, machineID)
 	if err != nil {
@@ -53,7 +53,7 @@ func (g Guests) Freeze(ctx context.Context, machineID string) error {
 	return guest.Freeze(ctx)
 }
 
-// Thaw implements ops.Guests.
+// Thaw implements resource.Guests.
 func (g Guests) Thaw(ctx context.Context, machineID string) error {
 	guest, err := find[hypervisor.Freezer](g, machineID)
 	if err != nil {
@@ -62,7 +62,7 @@ func (g Guests) Thaw(ctx context.Context, machineID string) error {
 	return guest.Thaw(ctx)
 }
 
-// Reset implements ops.Guests.
+// Reset implements resource.Guests.
 func (g Guests) Reset(ctx context.Context, machineID string) error {
 	guest, err := find[hypervisor.Guest](g, machineID)
 	if err != nil {

@@ -21,7 +21,7 @@ type Host struct {
 	VolumeSockets func() []string
 }
 
-// Resources implements ops.Parts.HostResources. It asks the drivers and the file system, because the
+// Resources implements resource.Env.HostResources. It asks the drivers and the file system, because the
 // agent's own tables cannot list a resource that the agent has lost track of.
 func (h Host) Resources(ctx context.Context) (list []*argonv1.HostResource, err error) {
 	add := func(t argonv1.HostResourceType, ownerID string, replicaID uint32) {

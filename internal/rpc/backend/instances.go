@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Instances implements ops.Instances.
+// Instances implements resource.Instances.
 type Instances struct {
 	Engine *container.Engine
 	Agent  *agent.Agent
@@ -26,7 +26,7 @@ type Instances struct {
 	View *catalog.View
 }
 
-// ForgetApp implements ops.Instances.
+// ForgetApp implements resource.Instances.
 func (c Instances) ForgetApp(ctx context.Context, appID string) error {
 	if c.View.State().Cluster.GetAppEtcd() == nil {
 		return nil // Without an app etcd, no app has any data.
@@ -38,7 +38,7 @@ func (c Instances) ForgetApp(ctx context.Context, appID string) error {
 	return appetcd.Remove(ctx, etcd, appID)
 }
 
-// ReadLog implements ops.Instances.
+// ReadLog implements resource.Instances.
 func (c Instances) ReadLog(ctx context.Context, copyID string, q logfile.Query, send func(container.Line) error) error {
 	if c.Engine == nil {
 		return fs.ErrNotExist
@@ -46,7 +46,7 @@ func (c Instances) ReadLog(ctx context.Context, copyID string, q logfile.Query, 
 	return c.Engine.ReadLog(ctx, copyID, q, send)
 }
 
-// Exec implements ops.Instances.
+// Exec implements resource.Instances.
 func (c Instances) Exec(ctx context.Context, copyID string, o container.ExecOptions) (container.Exit, error) {
 	g, err := c.Agent.Guest(copyID)
 	if errors.Is(err, machine.ErrNotHere) {

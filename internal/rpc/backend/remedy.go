@@ -8,33 +8,33 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/cluster/admission"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
 // WithRemedies adds remedies, which are suggested actions for the caller, to an error. It handles
-// the errors of packages that package ops does not import. It returns any other error, or nil,
+// the errors of packages that package resource does not import. It returns any other error, or nil,
 // unchanged.
 func WithRemedies(err error) error {
 	var conflict *admission.RecordError
 	switch {
 	case errors.As(err, &conflict):
-		return ops.WithRemedies(err, ops.Remedy(ops.ActionRemove, "server", conflict.Server))
+		return resource.WithRemedies(err, resource.Remedy(resource.ActionRemove, "server", conflict.Server))
 	case errors.Is(err, admission.ErrToken):
-		return ops.WithRemedies(err, ops.Remedy(ops.ActionCreate, "token", ""))
+		return resource.WithRemedies(err, resource.Remedy(resource.ActionCreate, "token", ""))
 	case errors.Is(err, admission.ErrLabels):
-		return ops.WithRemedies(err, ops.RemedyWith(ops.ActionUpdate, "server", "", "labels"))
+		return resource.WithRemedies(err, resource.RemedyWith(resource.ActionUpdate, "server", "", "labels"))
 	case errors.Is(err, admission.ErrNotFormerMember):
-		return ops.WithRemedies(err, ops.Remedy(ops.ActionJoin, "cluster", ""))
+		return resource.WithRemedies(err, resource.Remedy(resource.ActionJoin, "cluster", ""))
 	case errors.Is(err, identity.ErrUnconfigured):
-		return ops.WithRemedies(err, ops.Remedy(ops.ActionCreate, "cluster", ""), ops.Remedy(ops.ActionJoin, "cluster", ""))
+		return resource.WithRemedies(err, resource.Remedy(resource.ActionCreate, "cluster", ""), resource.Remedy(resource.ActionJoin, "cluster", ""))
 	case errors.Is(err, mirror.ErrReplicasLost), errors.Is(err, mirror.ErrCatalogBehind):
-		return ops.WithRemedies(err, ops.Remedy(ops.ActionPromote, "volume", ""))
+		return resource.WithRemedies(err, resource.Remedy(resource.ActionPromote, "volume", ""))
 	}
 	return err
 }
 
-// Members implements ops.Members.
+// Members implements resource.Members.
 type Members struct{ cluster.Admin }
 
 // Admit admits a joining server. If the server is refused, Admit adds suggested corrective actions

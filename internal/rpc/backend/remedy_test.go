@@ -7,7 +7,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/cluster/admission"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
-	"github.com/argon-cluster/argon/internal/control/ops/opstest"
+	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
 
@@ -23,7 +23,7 @@ func TestWithRemedies(t *testing.T) {
 		io.EOF:                       "",
 	} {
 		err := fmt.Errorf("call: %w", cause)
-		if got := opstest.Describe(WithRemedies(err)); got != err.Error()+want {
+		if got := resourcetest.Describe(WithRemedies(err)); got != err.Error()+want {
 			t.Errorf("got %q, want %q", got, err.Error()+want)
 		}
 	}

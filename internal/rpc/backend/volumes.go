@@ -10,7 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
-	"github.com/argon-cluster/argon/internal/control/ops"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/volume/ceph/rbd"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Volumes implements ops.Volumes.
+// Volumes implements resource.Volumes.
 type Volumes struct {
 	Agent  *agent.Agent
 	Mirror *mirror.Store
@@ -27,8 +27,8 @@ type Volumes struct {
 
 const inspectTimeout = 5 * time.Second
 
-// Connect implements ops.Volumes.
-func (v Volumes) Connect(ctx context.Context, volumeID string) (ops.Connection, error) {
+// Connect implements resource.Volumes.
+func (v Volumes) Connect(ctx context.Context, volumeID string) (resource.Connection, error) {
 	c, err := v.Agent.Connect(ctx, volumeID)
 	if err != nil {
 		return nil, err
@@ -38,7 +38,7 @@ func (v Volumes) Connect(ctx context.Context, volumeID string) (ops.Connection, 
 
 type connection struct{ *agentvolume.Connection }
 
-// URI implements ops.Connection; see the NBD project's doc/uri.md.
+// URI implements resource.Connection; see the NBD project's doc/uri.md.
 func (c connection) URI() string { return nbdURI(c.Disk()) }
 
 func (c connection) Err() error { return WithRemedies(c.Connection.Err()) }
@@ -51,11 +51,11 @@ func nbdURI(d hypervisor.Disk) string {
 	return "nbd+unix://" + u.EscapedPath() + "?" + u.RawQuery
 }
 
-// Inspect implements ops.Volumes. Connecting to a replica seals the replica with the connection's
+// Inspect implements resource.Volumes. Connecting to a replica seals the replica with the connection's
 // epoch, and a new epoch would fence the primary. Inspect therefore uses an epoch that the replica
 // has already seen. The only side effect is that a primary at that epoch must start a new session
 // with the replica.
-func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Replica) (ops.ReplicaState, error) {
+func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Replica) (resource.ReplicaState, error) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	epoch := vol.GetEpoch()
@@ -66,17 +66,17 @@ func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Re
 		link, info, err = v.Mirror.Dial(ctx, vol, r, epoch)
 	}
 	if err != nil {
-		return ops.ReplicaState{}, fmt.Errorf("replica %d: %w", r.GetId(), err)
+		return resource.ReplicaState{}, fmt.Errorf("replica %d: %w", r.GetId(), err)
 	}
 	link.Close(false)
-	return ops.ReplicaState{Incarnation: info.Incarnation, Sealed: epoch, Complete: info.Health == wire.Good}, nil
+	return resource.ReplicaState{Incarnation: info.Incarnation, Sealed: epoch, Complete: info.Health == wire.Good}, nil
 }
 
-// OpenSnapshot implements ops.Volumes.
-func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (ops.SnapshotView, error) {
+// OpenSnapshot implements resource.Volumes.
+func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (resource.SnapshotView, error) {
 	rep, err := v.Mirror.Replicas.Get(volumeID, replicaID)
 	if err != nil {
-		return nil, ops.Errorf(ops.ReasonNotFound, "%w", err)
+		return nil, resource.Errorf(resource.ReasonNotFound, "%w", err)
 	}
 	view, err := rep.OpenSnapshot(snapshotID)
 	if err != nil {
@@ -85,8 +85,8 @@ func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (op
 	return snapshotView{view, rep.Pin()}, nil
 }
 
-// OpenExternalSnapshot implements ops.Volumes.
-func (v Volumes) OpenExternalSnapshot(ctx context.Context, vol *argonv1.Volume, snapshot, base *argonv1.Snapshot) (ops.ExternalSnapshotView, error) {
+// OpenExternalSnapshot implements resource.Volumes.
+func (v Volumes) OpenExternalSnapshot(ctx context.Context, vol *argonv1.Volume, snapshot, base *argonv1.Snapshot) (resource.ExternalSnapshotView, error) {
 	view, err := v.RBD.OpenSnapshot(ctx, vol, snapshot, base)
 	if err != nil {
 		return nil, err // Avoid returning a nil pointer in a non-nil interface.
@@ -100,7 +100,7 @@ type snapshotView struct {
 	unpin func()
 }
 
-// Close implements ops.SnapshotView.
+// Close implements resource.SnapshotView.
 func (v snapshotView) Close() error {
 	v.unpin()
 	return v.View.Close()

@@ -27,13 +27,13 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
-	"github.com/argon-cluster/argon/internal/control/backupjob"
-	"github.com/argon-cluster/argon/internal/control/controller"
-	"github.com/argon-cluster/argon/internal/control/keyrotation"
-	"github.com/argon-cluster/argon/internal/control/ops"
-	"github.com/argon-cluster/argon/internal/control/ops/backupops"
-	"github.com/argon-cluster/argon/internal/control/ops/taskops"
-	"github.com/argon-cluster/argon/internal/control/placement"
+	"github.com/argon-cluster/argon/internal/controller/backupjob"
+	"github.com/argon-cluster/argon/internal/controller"
+	"github.com/argon-cluster/argon/internal/controller/keyrotation"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/backups"
+	"github.com/argon-cluster/argon/internal/resource/tasks"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 	"github.com/argon-cluster/argon/internal/image"
@@ -73,7 +73,7 @@ func (s *server) path(name string) string {
 type daemon struct {
 	rpc.Local
 	*server
-	parts       *ops.Parts
+	parts       *resource.Env
 	events      *catalog.EventQueue
 	images      *image.Store
 	disks       *storage.Disks
@@ -86,11 +86,11 @@ type daemon struct {
 	loops       sync.WaitGroup
 }
 
-func (d *daemon) Parts() *ops.Parts { return d.parts }
+func (d *daemon) Env() *resource.Env { return d.parts }
 func (d *daemon) Peers() rpc.Peers  { return d.peers }
 
 func (*daemon) Readdress(context.Context, string) error {
-	return ops.Invalidf("the addresses of a simulated server are fixed")
+	return resource.Invalidf("the addresses of a simulated server are fixed")
 }
 
 func (d *daemon) SetDataAddress(ctx context.Context, address string) error {
@@ -106,19 +106,19 @@ func (s *server) start(ctx context.Context) error {
 	if err := d.openDisks(ctx); err != nil {
 		return err
 	}
-	p := d.parts
+	env := d.parts
 	// The servers share one key directory, so they never fetch keys from each other.
-	keys := secrets.New(s.id, secret.Dir(s.cluster.dir), p.Store, p.View, nil, p.Log)
-	observer := controller.NewObserver(p.View, time.Now)
-	p.Secrets, p.Lost = keys.Keys(), observer.Lost
-	p.Secrets.Fetch = func(context.Context, string) ([]byte, error) { return nil, secret.ErrNoKey }
+	keys := secrets.New(s.id, secret.Dir(s.cluster.dir), env.Store, env.View, nil, env.Log)
+	observer := controller.NewObserver(env.View, time.Now)
+	env.Secrets, env.Lost = keys.Keys(), observer.Lost
+	env.Secrets.Fetch = func(context.Context, string) ([]byte, error) { return nil, secret.ErrNoKey }
 	a, err := d.newAgent()
 	if err != nil {
 		return err
 	}
 	api := d.serve()
 	s.daemon.Store(d)
-	d.run(a.Run, keys.Run, observer.Run, d.releaseFloatingIPs, backupjob.Runner{Parts: p, Freezer: api.Freezer()}.Run)
+	d.run(a.Run, keys.Run, observer.Run, d.releaseFloatingIPs, backupjob.Runner{Env: env, Freezer: api.Freezer()}.Run)
 	if s.id == serverID(0) {
 		d.lead(observer)
 	}
@@ -154,7 +154,7 @@ func (d *daemon) openCatalog(ctx context.Context) error {
 	store, log := catalog.NewStore(cli), d.cluster.log.With("server", d.id)
 	view := catalog.NewView(store, log)
 	d.peers, d.events = newPeers(d.cluster), catalog.NewEventQueue(d.id, store.Events, log)
-	d.parts = &ops.Parts{
+	d.parts = &resource.Env{
 		ServerID: d.id, RunID: catalog.NewID(), Store: store, View: view, Ledgers: placement.NewLedgers(view),
 		Peers: rpc.ForwardTo(d.peers, d.id), Repositories: &repo.Pool{}, Now: time.Now, Log: log,
 		HasKeys: func(context.Context, string) (bool, error) { return false, nil },
@@ -191,15 +191,15 @@ func (d *daemon) openDisks(ctx context.Context) (err error) {
 
 // openStores returns the volume stores, and a driver that attaches their volumes.
 func (d *daemon) openStores() (volume.Store, agentvolume.Driver, error) {
-	p, barrier := d.parts, &mirror.Barrier{Timeout: 5 * time.Second}
-	records, view, note := storage.Records{Store: p.Store}, storage.View{View: p.View}, storage.Notes(d.events, p.View)
+	env, barrier := d.parts, &mirror.Barrier{Timeout: 5 * time.Second}
+	records, view, note := storage.Records{Store: env.Store}, storage.View{View: env.View}, storage.Notes(d.events, env.View)
 	d.mirror = &mirror.Store{
-		ServerID: d.id, ClusterID: p.View.State().Cluster.GetId(), Replicas: d.disks.Replicas(),
-		Connect: noDataPort, Catalog: records, View: view, Group: barrier, Log: p.Log,
+		ServerID: d.id, ClusterID: env.View.State().Cluster.GetId(), Replicas: d.disks.Replicas(),
+		Connect: noDataPort, Catalog: records, View: view, Group: barrier, Log: env.Log,
 	}
 	files, err := local.Open(local.Options{
 		ServerID: d.id, FS: layer.OS{}, Dir: d.path("local"), RunDir: d.path("run"),
-		Catalog: records, View: view, Log: p.Log,
+		Catalog: records, View: view, Log: env.Log,
 	})
 	if err != nil {
 		return nil, nil, err
@@ -207,7 +207,7 @@ func (d *daemon) openStores() (volume.Store, agentvolume.Driver, error) {
 	stores := volume.NewRegistry(directMirror{d.mirror, d.cluster}, files)
 	return stores, volumes{barrier, &restore.Attacher{
 		Stores:  &move.Attacher{Stores: stores, Catalog: records, View: view, Note: note},
-		Catalog: records, View: view, Source: backupops.RestoreSource{Parts: d.Parts}, Note: note,
+		Catalog: records, View: view, Source: backups.RestoreSource{Env: d.Env}, Note: note,
 	}}, nil
 }
 
@@ -217,22 +217,22 @@ func (d *daemon) newAgent() (*agent.Agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	p, dirs := d.parts, guestfiles.Dirs{Dir: d.path(""), RunDir: d.path("run")}
+	env, dirs := d.parts, guestfiles.Dirs{Dir: d.path(""), RunDir: d.path("run")}
 	apps, err := imagestore.NewApps(imagestore.AppOptions{Dir: d.path("apps"), Spool: d.path("spool")})
 	if err != nil {
 		return nil, err
 	}
 	a := agent.New(agent.Options{
-		ServerID: d.id, Store: p.Store, View: p.View, Now: time.Now, Log: p.Log, Dirs: dirs, ImagePath: d.images.Path,
+		ServerID: d.id, Store: env.Store, View: env.View, Now: time.Now, Log: env.Log, Dirs: dirs, ImagePath: d.images.Path,
 		Gate: stub{}, Space: stub{}, Ports: stub{}, Networks: stub{}, Seeds: stub{}, Transport: d.peers,
 		Volumes: driver, Replicas: storage.NewReplicas(stores, d.mirror, d.disks, d.path("leftovers")),
 		Images:      images{imagestore.Store{Images: d.images, Apps: apps, Replicas: d.disks.Replicas()}, d.cluster},
 		Hypervisors: hypervisor.NewRegistry(machines{&d.machines}, containers{&d.containers}),
 	})
-	p.Images, p.Volumes = d.images, backend.Volumes{Agent: a, Mirror: d.mirror}
-	p.Guests, p.Instances = backend.Guests{Agent: a}, backend.Instances{Agent: a, View: p.View}
+	env.Images, env.Volumes = d.images, backend.Volumes{Agent: a, Mirror: d.mirror}
+	env.Guests, env.Instances = backend.Guests{Agent: a}, backend.Instances{Agent: a, View: env.View}
 	noSockets := func() []string { return nil }
-	p.HostResources = backend.Host{Agent: a, Dirs: dirs, Mounts: &hostmount.Table{}, VolumeSockets: noSockets}.Resources
+	env.HostResources = backend.Host{Agent: a, Dirs: dirs, Mounts: &hostmount.Table{}, VolumeSockets: noSockets}.Resources
 	return a, nil
 }
 
@@ -240,9 +240,9 @@ func (d *daemon) serve() *rpc.API {
 	api := rpc.New(d, d.parts.Log)
 	stop, handler := api.StartTasks(d.running), api.Handler()
 	d.loops.Go(func() { <-d.running.Done(); stop() })
-	callers := map[net.Listener]ops.Caller{d.admin: {Kind: ops.Admin}, d.peer: {Kind: ops.Server, ID: d.id}}
+	callers := map[net.Listener]resource.Caller{d.admin: {Kind: resource.Admin}, d.peer: {Kind: resource.Server, ID: d.id}}
 	for listener, caller := range callers {
-		ctx := ops.WithCaller(d.running, caller)
+		ctx := resource.WithCaller(d.running, caller)
 		s := &http.Server{Handler: handler, Protocols: plainHTTP2()}
 		s.BaseContext = func(net.Listener) context.Context { return ctx }
 		d.listening = append(d.listening, s)
@@ -252,10 +252,10 @@ func (d *daemon) serve() *rpc.API {
 }
 
 func (d *daemon) lead(observer *controller.Observer) {
-	p := d.parts
-	rotator := keyrotation.Rotator{Store: p.Store, View: p.View, Keys: p.Secrets, Log: p.Log}
-	tasks := taskops.Leader{Store: p.Store, View: p.View, Now: time.Now, Log: p.Log}
-	d.run(rotator.Run, tasks.Run, backupjob.Leader{Parts: p}.Run, func(ctx context.Context) error {
-		return controller.Run(ctx, controller.Options{ServerID: d.id, Store: p.Store, Observer: observer, Log: p.Log})
+	env := d.parts
+	rotator := keyrotation.Rotator{Store: env.Store, View: env.View, Keys: env.Secrets, Log: env.Log}
+	tasks := tasks.Leader{Store: env.Store, View: env.View, Now: time.Now, Log: env.Log}
+	d.run(rotator.Run, tasks.Run, backupjob.Leader{Env: env}.Run, func(ctx context.Context) error {
+		return controller.Run(ctx, controller.Options{ServerID: d.id, Store: env.Store, Observer: observer, Log: env.Log})
 	})
 }

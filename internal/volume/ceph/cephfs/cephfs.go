@@ -1,7 +1,7 @@
 // Package cephfs manages the CephFS subvolumes of shares, their snapshots and keys, and the sessions of
 // their clients. Every operation can be repeated after a failure.
 //
-// Deciding which operations are due belongs in control/subvolumes, and mounting in share/cephmount.
+// Deciding which operations are due belongs in controller/subvolumes, and mounting in share/cephmount.
 package cephfs
 
 import (

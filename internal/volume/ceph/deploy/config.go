@@ -2,7 +2,7 @@
 // daemons of one server and lists the processes to run, and an Admin configures the cluster through
 // its monitors. Every step is idempotent, and can be repeated after an interruption.
 //
-// The decision where daemons run belongs to package control/cephstore, and running them to the
+// The decision where daemons run belongs to package controller/cephstore, and running them to the
 // supervisor.
 package deploy
 

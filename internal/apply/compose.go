@@ -1,0 +1,136 @@
+package apply
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/resource"
+)
+
+// The labels of the resources that are converted from a Compose project.
+const (
+	// ComposeProjectLabel holds the name of the Compose project.
+	ComposeProjectLabel = "compose.project"
+	// ComposeVolumeLabel identifies a Compose volume, which can be a volume or a share.
+	ComposeVolumeLabel = "compose.volume"
+)
+
+// ConvertedSuffix ends the name of a generated file, whose line numbers mean nothing to the user.
+const ConvertedSuffix = " (converted)"
+
+// isComposeService reports whether a document was converted from a service. An export of the
+// resulting app has the label too, but not the directive.
+func (d *Document) isComposeService() bool {
+	return d.directives.Replace && labelsOf(d.Request)[ComposeProjectLabel] != ""
+}
+
+// explainComposeConflict corrects the advice for a port or a volume that belongs to a former service.
+// The service has usually been renamed, and another volume would start it without its data.
+func (p *State) explainComposeConflict(st *catalog.State, desired []*Document, steps []Step, err error) error {
+	var conflict *resource.Error
+	if !errors.As(err, &conflict) || conflict.Detail.GetReason() != resource.ReasonInUse {
+		return err
+	}
+	failed := slices.DeleteFunc(slices.Clone(steps), func(s Step) bool { return s.Name != conflict.Detail.GetName() })
+	for _, orphan := range p.composeOrphans(desired) {
+		if !blocksSteps(st, orphan, failed) {
+			continue
+		}
+		advice := "apply with pruning or remove that app first; both keep its volumes"
+		project := map[string]string{ComposeProjectLabel: p.meta[orphan].GetLabels()[ComposeProjectLabel]}
+		if reason := newPruner(p, desired, removalScope{selector: project}).reasonToKeep(orphan); reason != "" {
+			advice = "that app cannot be pruned, because " + reason
+		}
+		return resource.Errorf(resource.ReasonInUse, "%s needs a port or a volume of %s, which is no longer in the Compose file: %s",
+			object(catalog.KindApp, conflict.Detail.GetName()), orphan, advice)
+	}
+	return err
+}
+
+// checkComposeOwner keeps a Compose project from taking over another resource with the same name.
+// Storage and networks without an owner are adopted, so that users can prepare them in advance.
+func (p *State) checkComposeOwner(d *Document) error {
+	project, meta := labelsOf(d.Request)[ComposeProjectLabel], p.meta[d.Object]
+	switch owner := meta.GetLabels()[ComposeProjectLabel]; {
+	case project == "" || meta == nil || owner == project:
+		return nil
+	case owner != "":
+		return fmt.Errorf("the name is used by the Compose project %s: choose another name, or declare the resource as external", owner)
+	case d.Kind == catalog.KindApp || d.Kind == catalog.KindSecret:
+		return fmt.Errorf("the name is in use outside the Compose project %s: choose another project name", project)
+	}
+	return nil
+}
+
+// checkComposeStorage refuses to turn a Compose volume from a volume into a share or back. The
+// services would start with an empty directory in place of their data.
+func (p *State) checkComposeStorage(d *Document) error {
+	name := labelsOf(d.Request)[ComposeVolumeLabel]
+	if name == "" || p.meta[d.Object] != nil {
+		return nil
+	}
+	for key, meta := range p.meta {
+		switch {
+		case meta.GetLabels()[ComposeVolumeLabel] != name || key.Kind == d.Kind || slices.Contains(meta.GetInheritedLabels(), ComposeVolumeLabel):
+		case key.Kind == kindShare:
+			return fmt.Errorf("the data is in %s: to keep using the share, set x-argon.shared to true for the volume", key)
+		default:
+			return fmt.Errorf("the data is in %s, which only one instance can mount: create the share and copy the data first, or add :ro to a bind mount", key)
+		}
+	}
+	return nil
+}
+
+// composeOrphans returns the resources of the documents' Compose projects that the
+// documents no longer define.
+func (p *State) composeOrphans(desired []*Document) (orphans []resource.Object) {
+	projects, declared := map[string]bool{}, map[resource.Object]bool{}
+	for _, d := range desired {
+		projects[labelsOf(d.Request)[ComposeProjectLabel]], declared[d.Object] = true, true
+	}
+	for key, meta := range p.meta {
+		project := meta.GetLabels()[ComposeProjectLabel]
+		if project != "" && projects[project] && !declared[key] && !slices.Contains(meta.GetInheritedLabels(), ComposeProjectLabel) {
+			orphans = append(orphans, key)
+		}
+	}
+	slices.SortFunc(orphans, func(a, b resource.Object) int { return cmp.Compare(a.String(), b.String()) })
+	return orphans
+}
+
+// dropBridgedAliases removes the DNS aliases of Compose services in bridged networks, where Argon serves
+// no DNS, and returns warnings. The converter cannot know the type of an external network.
+func (p *State) dropBridgedAliases(desired []*Document) (warnings []string) {
+	for _, d := range desired {
+		app, _ := d.Request.(*argonv1.CreateAppRequest)
+		for _, nic := range app.GetSpec().GetTemplate().GetNetworks() {
+			key := object(catalog.KindNetwork, nic.GetNetworkId())
+			own, _ := p.resources[key].(*argonv1.CreateNetworkRequest) // nil for a shared network, which is bridged
+			if d.isComposeService() && len(nic.GetAliases()) > 0 && p.names[key] != "" && own.GetSpec().GetOverlay() == nil {
+				nic.Aliases, warnings = nil, append(warnings, fmt.Sprintf("%s has no DNS name in the bridged %s", d, key))
+			}
+		}
+	}
+	return warnings
+}
+
+// composeStateChanges returns the reasons to update an existing Compose service whose spec may be
+// unchanged: it is not running, or a rollback has left it with an old version of a config.
+func (p *State) composeStateChanges(d *Document) (changes []Change) {
+	if !d.isComposeService() {
+		return nil
+	}
+	if p.halted[d.Object] {
+		changes = append(changes, Change{Field: "state", From: "stopped", To: "running"})
+	}
+	for _, use := range p.resources[d.Object].(*argonv1.CreateAppRequest).GetSpec().GetTemplate().GetContainer().GetSecrets() {
+		if latest := p.secretVersions[use.GetName()]; use.GetVersion() < latest {
+			changes = append(changes, Change{Field: "version of secret " + use.GetName(), From: fmt.Sprint(use.GetVersion()), To: fmt.Sprint(latest)})
+		}
+	}
+	return changes
+}

@@ -1,0 +1,207 @@
+package compose
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/compose-spec/compose-go/v2/types"
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
+	"github.com/argon-cluster/argon/internal/host/filetree"
+)
+
+// This file translates bind mounts. An instance can run on any server, so it never sees a local path.
+// The files at the path become configs, and a directory that a service may write to becomes a volume.
+
+// maxBindFiles limits the number of files in a bind-mounted directory.
+const maxBindFiles = 64
+
+// hostPaths are the directories that describe or control a host, and that a copy cannot replace.
+var hostPaths = []string{"/boot", "/dev", "/lib/modules", "/proc", "/run", "/sys", "/usr/lib/modules", "/var/lib/docker", "/var/run"}
+
+var errTooLarge = fmt.Errorf("exceeds the limits for configs (%d files of %s each)", maxBindFiles, humanize.IBytes(secrets.MaxSecret))
+
+// localFile is a file at or below the source of a bind mount.
+type localFile struct {
+	// name is relative to the source. It is "." if the source is this file.
+	name       string
+	content    []byte
+	executable bool
+}
+
+func (f localFile) isBinary() bool { return !utf8.Valid(f.content) || slices.Contains(f.content, 0) }
+
+// mountLocalPath translates all bind mounts of one path.
+func (c *converter) mountLocalPath(mounts []mount) {
+	m := mounts[0]
+	key, name := m.key(), c.bindName(m)
+	inProject := filetree.Within(m.Source, c.project.WorkingDir)
+	onHost := slices.ContainsFunc(hostPaths, func(dir string) bool { return filetree.Within(m.Source, dir) })
+	if !inProject && (m.Source == "/" || onHost) {
+		c.fail(key, "%s belongs to the host and cannot be mounted: containers have no access to their server or to a Docker API", name)
+		return
+	}
+	writable := slices.ContainsFunc(mounts, func(m mount) bool { return !m.ReadOnly })
+	files, err := readLocalFiles(m.Source)
+	switch missing := errors.Is(err, fs.ErrNotExist); {
+	case missing && (m.Source == "/etc/localtime" || m.Source == "/etc/timezone"):
+		c.warn(key, "%s is not available and is not mounted: set the variable TZ instead", name)
+	case missing && (!writable || looksLikeFile(m.Source) && looksLikeFile(m.Target) || m.Bind == nil || !bool(m.Bind.CreateHostPath)):
+		c.fail(key, "%s does not exist: create it, or use a named volume", name)
+	case errors.Is(err, errTooLarge) && !slices.ContainsFunc(mounts, func(m mount) bool { return !m.isSourceCode() }):
+		c.warn(key, "%s is not mounted, because it %v: the image that is built from it must contain it", name, err)
+	case errors.Is(err, errTooLarge):
+		c.fail(key, "%s %v: add the files to the image, or use a named volume and copy them into it", name, err)
+	case err != nil && !missing:
+		c.fail(key, "%v", err)
+	case writable && !m.isSourceCode() && !strings.HasPrefix(m.Target, "/etc/") && slices.ContainsFunc(files, localFile.isBinary):
+		c.fail(key, "%s appears to hold data, which the service could not update: copy it into a named volume, or add :ro", name)
+	default:
+		if len(files) > 0 {
+			c.warnIfOutside(key, m.Source)
+		}
+		c.mountFiles(name, files, mounts)
+		if len(files) == 0 || files[0].name != "." {
+			c.mountDirectory(name, writable, len(files), mounts)
+		} else if writable {
+			c.warn(key, "%s is mounted as a read-only copy, so writes to it will fail", name)
+		}
+	}
+}
+
+// warnIfOutside reports the upload of a local path that is not part of the project directory.
+func (c *converter) warnIfOutside(key, source string) {
+	dir, _ := filepath.EvalSymlinks(c.project.WorkingDir)
+	if target, err := filepath.EvalSymlinks(source); err == nil && !filetree.Within(target, dir) {
+		c.warn(key, "%s is copied from this computer to the cluster", target)
+	}
+}
+
+// mountDirectory provides the directory that holds the configs of a bind mount. A writable directory
+// is a volume whether or not it has local files, so that a new local file never detaches the data.
+func (c *converter) mountDirectory(name string, writable bool, files int, mounts []mount) {
+	if !writable {
+		for _, m := range mounts { // As in Docker, the directory hides the image's files.
+			m.service.container.Tmpfs = append(m.service.container.Tmpfs, &argonv1.TmpfsMount{Path: m.Target, Mode: "0755", ReadOnly: true})
+		}
+		return
+	}
+	// The hash keeps "./db" apart from "../db" and from a volume named "db".
+	volume := hashedName(c.project.Name+"_"+filepath.Base(name), c.project.Name+" "+name)
+	replacement := c.mountStorage(storage{origin: name, name: volume, noCopy: files > 0}, mounts)
+	if files > 0 {
+		replacement += ", with read-only copies of " + english.Plural(files, "local file", "") + " to which writes will fail: add :ro if the service only reads them"
+	}
+	c.warn(mounts[0].key(), "%s is replaced by the %s", name, replacement)
+}
+
+func (c *converter) mountFiles(source string, files []localFile, mounts []mount) {
+	for _, f := range files {
+		origin, mode := path.Join(source, f.name), ""
+		name := hashedName(c.project.Name+"_"+path.Base(origin), c.project.Name+" "+origin)
+		c.add(origin, &argonv1.SetSecretRequest{Name: name, Value: f.content, Labels: c.labels(origin)}, apply.Directives{})
+		if f.executable {
+			mode = executableMode
+		}
+		for _, m := range mounts {
+			if target := path.Join(m.Target, f.name); !m.isCovered(target) {
+				m.service.container.Secrets = append(m.service.container.Secrets, &argonv1.SecretRef{Name: name, Path: target, Mode: mode})
+			}
+		}
+	}
+}
+
+// isCovered reports whether a deeper mount of the same service hides a path inside m.
+func (m mount) isCovered(target string) bool {
+	return slices.ContainsFunc(m.service.Volumes, func(v types.ServiceVolumeConfig) bool {
+		return filetree.Within(target, v.Target) && !filetree.Within(m.Target, v.Target)
+	})
+}
+
+// isSourceCode reports whether m mounts files from which the service's image is built. A writable
+// subdirectory of the build context does not count, because it may hold data.
+func (m mount) isSourceCode() bool {
+	build := m.service.Build
+	if build == nil || !filetree.Within(m.Source, build.Context) {
+		return false
+	}
+	info, err := os.Stat(m.Source)
+	return m.ReadOnly || filetree.Within(build.Context, m.Source) || err == nil && !info.IsDir()
+}
+
+// bindName identifies the source of a bind mount independently of where the project is checked out.
+func (c *converter) bindName(m mount) string {
+	if rel, err := filepath.Rel(c.project.WorkingDir, m.Source); err == nil && filepath.IsLocal(rel) {
+		return strings.TrimSuffix("./"+filepath.ToSlash(rel), "/.")
+	}
+	return path.Clean(m.written)
+}
+
+// warnNestedBinds reports local directories that overlap in Docker, but become separate volumes.
+func (c *converter) warnNestedBinds(mounts []mount) {
+	mounts = slices.DeleteFunc(mounts, func(m mount) bool { return m.Type != types.VolumeTypeBind })
+	for _, inner := range mounts {
+		for _, outer := range mounts {
+			nested := inner.Source != outer.Source && filetree.Within(inner.Source, outer.Source)
+			if nested && !(inner.ReadOnly && outer.ReadOnly) {
+				c.warn(inner.key(), "%s and %s are stored separately, so writes to one do not appear in the other", c.bindName(inner), c.bindName(outer))
+			}
+		}
+	}
+}
+
+var fileExtension = regexp.MustCompile(`[^/]\.[A-Za-z]{2,}$`)
+
+// looksLikeFile reports whether a path has an extension, unlike "conf.d" and ".config".
+func looksLikeFile(name string) bool { return fileExtension.MatchString(name) }
+
+// readLocalFiles returns the file at a path, or the files below a directory. The error is
+// fs.ErrNotExist only if the path itself is missing.
+func readLocalFiles(source string) (files []localFile, err error) {
+	if source, err = filepath.EvalSymlinks(source); err != nil {
+		return nil, err
+	}
+	err = filepath.WalkDir(source, func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() || entry.Name() == ".gitkeep" || entry.Name() == ".gitignore" {
+			return err
+		}
+		if len(files) == maxBindFiles {
+			return errTooLarge
+		}
+		// In Docker, a symlink cannot expose a file outside the mounted directory either.
+		if target, err := filepath.EvalSymlinks(name); err != nil || !filetree.Within(target, source) {
+			return fmt.Errorf("symlink %s does not point to a file in %s", name, source)
+		}
+		f, err := readLocalFile(name)
+		f.name = path.Clean("." + filepath.ToSlash(strings.TrimPrefix(name, source)))
+		files = append(files, f)
+		return err
+	})
+	return files, err
+}
+
+func readLocalFile(name string) (localFile, error) {
+	info, err := os.Stat(name)
+	switch {
+	case err != nil:
+		return localFile{}, err
+	case !info.Mode().IsRegular():
+		return localFile{}, fmt.Errorf("%s is not a regular file", name)
+	case info.Size() > secrets.MaxSecret:
+		return localFile{}, errTooLarge
+	}
+	content, err := os.ReadFile(name)
+	return localFile{content: content, executable: info.Mode()&0o100 != 0}, err
+}

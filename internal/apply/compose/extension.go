@@ -1,0 +1,69 @@
+package compose
+
+import (
+	"bytes"
+	"encoding/json"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/host/bytesize"
+)
+
+// extensionKey holds the settings that Compose has no key for. Docker Compose ignores it.
+const extensionKey = "x-argon"
+
+// projectExtension is the extension at the top level.
+type projectExtension struct {
+	// Memory is the memory limit of the services that set none.
+	Memory size `json:"memory"`
+	// VolumeSize is the size of the volumes that set none.
+	VolumeSize size `json:"volume_size"`
+}
+
+// volumeExtension is the extension of a named volume.
+type volumeExtension struct {
+	Size     size   `json:"size"`
+	Replicas uint32 `json:"replicas"`
+	Store    string `json:"store"`
+	// Shared forces a share, even if only one instance uses the volume.
+	Shared bool `json:"shared"`
+}
+
+// size is a number of bytes, written like "20GiB".
+type size uint64
+
+func (s *size) UnmarshalJSON(text []byte) error {
+	n, err := bytesize.Parse(strings.Trim(string(text), `"`))
+	*s = size(n)
+	return err
+}
+
+// readExtension decodes the extension of the object at a key, if there is one.
+func (r *report) readExtension(key string, extensions types.Extensions, into any) {
+	key = strings.TrimPrefix(key+"."+extensionKey, ".")
+	text, err := json.Marshal(extensions[extensionKey])
+	if r.check(key, err) {
+		decoder := json.NewDecoder(bytes.NewReader(text))
+		decoder.DisallowUnknownFields()
+		r.check(key, decoder.Decode(into))
+	}
+}
+
+// applyExtension overrides fields of the app's spec with those in the service's extension.
+func (s *service) applyExtension() {
+	spec, ok := s.Extensions[extensionKey]
+	if !ok {
+		return
+	}
+	text, err := json.Marshal(map[string]any{"kind": catalog.KindApp, "name": s.app.GetName(), "spec": spec})
+	if !s.check(s.key(extensionKey), err) {
+		return
+	}
+	documents, err := apply.Read(extensionKey, text, bytesize.Parse)
+	if s.check(s.key(), err) {
+		documents[0].Merge(s.app)
+	}
+}

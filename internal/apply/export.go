@@ -1,0 +1,246 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v2"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/volume/driver"
+)
+
+// ListResources exports one page of resources as documents.
+func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRequest) (*argonv1.ListResourcesResponse, error) {
+	switch {
+	case req.GetKind() == "" && req.GetName() != "":
+		return nil, resource.Invalidf("a resource name was given without its kind: specify the kind too")
+	case req.GetKind() != "" && kindNamed(req.GetKind()) == nil:
+		return nil, resource.Invalidf("unknown kind %.40q (want one of %s)", req.GetKind(), strings.Join(Kinds, ", "))
+	}
+	now, err := ReadState(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	if req.GetName() != "" && now.resources[object(req.GetKind(), req.GetName())] == nil {
+		return nil, resource.NotFound(req.GetKind(), req.GetName())
+	}
+	page, next, err := resource.Page(req, now.listEntries, func(e listEntry) bool {
+		if req.GetKind() != "" && req.GetKind() != e.kind.name() || req.GetKind() == "" && now.onlyOnRequest(resource.ProjectFrom(ctx), e) {
+			return false
+		}
+		listed := e.name == req.GetName() || req.GetName() == "" && (e.kind.name() != catalog.KindVolume || !now.partOfMachine(e.name) && !now.shareVolumes[e.name])
+		return listed && resource.HasLabels(e.labels, req.GetSelector())
+	})
+	if err != nil {
+		return nil, err
+	}
+	res := &argonv1.ListResourcesResponse{NextPageToken: next}
+	for _, e := range page {
+		document, err := now.export(e.kind, e.name)
+		if err != nil {
+			return nil, err
+		}
+		res.Resources = append(res.Resources, &argonv1.Resource{Kind: e.kind.name(), Name: e.name, Labels: e.labels, Document: document})
+	}
+	return res, nil
+}
+
+// WatchResources sends the unpaginated result of ListResources whenever it changes.
+func (c Service) WatchResources(ctx context.Context, req *argonv1.WatchResourcesRequest, stream resource.Sender[argonv1.WatchResourcesResponse]) error {
+	query := &argonv1.ListResourcesRequest{}
+	proto.Merge(query, req.GetQuery())
+	query.PageSize, query.PageToken = 0, ""
+	return resource.Watch(ctx, c.Env, func(*catalog.State) (*argonv1.WatchResourcesResponse, error) {
+		list, err := c.ListResources(ctx, query)
+		return &argonv1.WatchResourcesResponse{Resources: list.GetResources()}, err
+	}, stream.Send)
+}
+
+// listEntry identifies a resource in a listing, before the resource has been converted to a YAML
+// document.
+type listEntry struct {
+	kind   kind
+	name   string
+	labels map[string]string
+}
+
+// listEntries yields all resources, for pagination by [resource.Page]. They are ordered by kind, in
+// dependency order, and then by name.
+func (p *State) listEntries(string) iter.Seq2[string, listEntry] {
+	return func(yield func(string, listEntry) bool) {
+		for i, k := range kinds {
+			for _, name := range p.namesOf(k.name()) {
+				if !yield(fmt.Sprintf("%02d/%s", i, name), listEntry{k, name, labelsOf(p.resources[object(k.name(), name)])}) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// namesOf returns the sorted names of the resources of a kind.
+func (p *State) namesOf(kind string) (names []string) {
+	for key := range p.resources {
+		if key.Kind == kind {
+			names = append(names, key.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// export returns the YAML document of a resource.
+func (p *State) export(k kind, name string) (string, error) {
+	request := proto.Clone(p.resources[object(k.name(), name)])
+	if k.export != nil {
+		k.export(p, request)
+	}
+	text, err := yaml.Marshal(append(yaml.MapSlice{{Key: "kind", Value: k.name()}}, encodeMessage(request.ProtoReflect())...))
+	if err != nil {
+		return "", fmt.Errorf("export %s %s: %w", k.name(), name, err)
+	}
+	return string(text), nil
+}
+
+func (p *State) exportVolume(request proto.Message) {
+	out := request.(*argonv1.CreateVolumeRequest)
+	v := p.volumes[out.GetName()]
+	out.Image = p.imageName(v)
+	if !driver.Of(v).Local {
+		out.Store = argonv1.VolumeStore_VOLUME_STORE_UNSPECIFIED // The store's name or the replica count implies it.
+	}
+	if driver.Of(v).Local {
+		out.On = p.names[object(catalog.KindServer, driver.Home(v))]
+	}
+}
+
+// imageName returns the name of the image that a volume was created from, or "".
+func (p *State) imageName(v *argonv1.Volume) string {
+	if v.GetImageId() == "" {
+		return ""
+	}
+	return p.names[object(catalog.KindImage, v.GetImageId())]
+}
+
+// exportMachine adjusts a machine's create request for export. Some volumes were created together
+// with the machine. exportMachine removes them from the list of existing volumes, and describes
+// them as the original create request did.
+func (p *State) exportMachine(request proto.Message) {
+	out := request.(*argonv1.CreateMachineRequest)
+	disk, image := p.bootDisk(out.GetName())
+	spec := out.GetSpec()
+	spec.VolumeIds = slices.DeleteFunc(spec.GetVolumeIds(), func(v string) bool {
+		mounted := slices.ContainsFunc(out.GetVolumes(), func(m *argonv1.AppVolume) bool { return m.GetName() == v })
+		return mounted || p.partOfMachine(v)
+	})
+	if disk != nil {
+		out.Image, out.DiskBytes, out.Replicas, out.Storage = image, disk.GetSizeBytes(), driver.ReplicasOf(disk), driver.StorageOf(disk)
+		if spec.GetContainer() != nil {
+			spec.Container.ImageId = image
+		}
+	}
+}
+
+// bootDisk returns the disk that was created together with a machine, and the name of that disk's
+// image. It returns nil if there is no such disk or the image no longer exists.
+func (p *State) bootDisk(machine string) (disk *argonv1.Volume, image string) {
+	m, _ := p.resources[object(catalog.KindMachine, machine)].(*argonv1.CreateMachineRequest)
+	disks := m.GetSpec().GetVolumeIds()
+	i := slices.IndexFunc(disks, func(v string) bool { return !p.auxiliary[v] })
+	if i < 0 || p.ownerOf(disks[i]) != machine {
+		return nil, ""
+	}
+	disk = p.volumes[disks[i]]
+	if image = p.imageName(disk); image == "" {
+		return nil, ""
+	}
+	return disk, image
+}
+
+// partOfMachine reports whether the volume belongs to a machine and would be created by applying
+// that machine's exported document.
+func (p *State) partOfMachine(volume string) bool {
+	owner := p.ownerOf(volume)
+	disk, _ := p.bootDisk(owner)
+	return owner != "" && (p.auxiliary[volume] || disk == p.volumes[volume])
+}
+
+// exported reports whether a field belongs in an exported document. It returns false for
+// credentials and for fields that only the cluster sets.
+func exported(f protoreflect.FieldDescriptor) bool {
+	options, _ := f.Options().(*descriptorpb.FieldOptions)
+	return !options.GetDebugRedact() && !slices.Contains(outputOnly, f.FullName()) && f.FullName() != "argon.v1.MachineSpec.cloud_init"
+}
+
+// encodeMessage is the inverse of translator.message. It omits unset fields.
+func encodeMessage(m protoreflect.Message) yaml.MapSlice {
+	out, fields := yaml.MapSlice{}, m.Descriptor().Fields()
+	for i := range fields.Len() {
+		if f := fields.Get(i); m.Has(f) && exported(f) {
+			out = append(out, yaml.MapItem{Key: f.JSONName(), Value: encodeField(f, m.Get(f))})
+		}
+	}
+	return out
+}
+
+func encodeField(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
+	switch {
+	case f.IsMap():
+		all := map[string]any{}
+		for key, value := range v.Map().Range {
+			all[key.String()] = encodeValue(f.MapValue(), value)
+		}
+		return all
+	case f.IsList():
+		all := make([]any, v.List().Len())
+		for i := range all {
+			all[i] = encodeValue(f, v.List().Get(i))
+		}
+		return all
+	}
+	return encodeValue(f, v)
+}
+
+func encodeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
+	switch f.Kind() {
+	case protoreflect.MessageKind:
+		if d, ok := v.Message().Interface().(*durationpb.Duration); ok {
+			return d.AsDuration().String()
+		}
+		return encodeMessage(v.Message())
+	case protoreflect.EnumKind:
+		if value := f.Enum().Values().ByNumber(v.Enum()); value != nil {
+			return enumWord(value)
+		}
+	case protoreflect.BytesKind:
+		return string(v.Bytes())
+	case protoreflect.Uint64Kind:
+		for i, unit := range []string{"TiB", "GiB", "MiB", "KiB"} {
+			if size := uint64(1) << (40 - 10*i); strings.Contains(string(f.Name()), "bytes") && v.Uint()%size == 0 {
+				return fmt.Sprint(v.Uint()/size, unit)
+			}
+		}
+	}
+	return v.Interface()
+}
+
+// onlyOnRequest reports whether a resource is omitted from the list of all kinds in a project. The
+// cluster-wide resources are listed with the default project, which itself is listed once it has
+// settings. Secrets are omitted, because their documents lack the values that would recreate them.
+func (p *State) onlyOnRequest(project string, e listEntry) bool {
+	if req, ok := p.resources[object(e.kind.name(), e.name)].(*argonv1.CreateProjectRequest); ok && e.name == record.DefaultProject && proto.Size(req.GetSpec()) == 0 {
+		return true
+	}
+	return project != "" && e.kind.clusterWide() || e.kind.name() == catalog.KindSecret
+}

@@ -1,0 +1,105 @@
+package apply
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/panics"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/images"
+)
+
+// maxLookups limits the concurrent requests to registries for one plan.
+const maxLookups = 8
+
+// appContainer returns the container of an app's document, or nil if the document names no image.
+func (d *Document) appContainer() *argonv1.Container {
+	g, _ := d.Request.(*argonv1.CreateAppRequest)
+	if c := g.GetSpec().GetTemplate().GetContainer(); c.GetImageId() != "" {
+		return c
+	}
+	return nil
+}
+
+// isReference reports whether an image's source is an image name or a registry reference.
+func isReference(source string) bool {
+	return !image.IsLocalFile(source) && !strings.Contains(source, "://")
+}
+
+// resolveImages replaces each app's tag or archive with the name of the cluster's image, if that
+// image is up to date. Any other source stays in the document, and so counts as a change.
+func (c Service) resolveImages(ctx context.Context, desired []*Document, policy argonv1.PullPolicy) (warnings []string, err error) {
+	st, err := c.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c.Images.PendingLogins = declaredLogins(desired)
+	lookups, ctx := panics.WithContext(ctx)
+	lookups.SetLimit(maxLookups)
+	stale := make([][]string, len(desired))
+	for n, d := range desired {
+		d.pull = cmp.Or(policy, d.file.GetPullPolicies()[d.Name])
+		if d.appContainer() != nil {
+			lookups.Go(func() (err error) {
+				stale[n], err = c.resolveImage(ctx, st, d)
+				return err
+			})
+		}
+	}
+	err = lookups.Wait()
+	return slices.Compact(slices.Concat(stale...)), err
+}
+
+func (c Service) resolveImage(ctx context.Context, st *catalog.State, d *Document) (warnings []string, err error) {
+	of := d.appContainer()
+	found := images.Resolution{Image: images.WithDigest(st, d.file.GetArchiveDigests()[of.GetImageId()])}
+	if isReference(of.GetImageId()) {
+		if found, err = c.Images.Resolve(ctx, st, of.GetImageId(), d.pull); err != nil {
+			return nil, resource.PrefixError(fmt.Sprintf("%s: %s", d.Where, d), err)
+		}
+	}
+	of.ImageId = cmp.Or(found.Image.GetMeta().GetName(), of.GetImageId())
+	return found.Warnings, nil
+}
+
+// useApprovedImages makes the apps use the images of the approved plan, even if a tag has moved
+// since. Without a plan, it resolves the images now.
+func (c Service) useApprovedImages(ctx context.Context, desired []*Document, approved []*argonv1.ApplyStep) error {
+	if len(approved) == 0 {
+		_, err := c.resolveImages(ctx, desired, argonv1.PullPolicy_PULL_POLICY_UNSPECIFIED)
+		return err
+	}
+	images := map[resource.Object]*argonv1.StepImage{}
+	for _, s := range approved {
+		images[keyOf(s.GetResource())] = s.GetImage()
+	}
+	for _, d := range desired {
+		if of, i := d.appContainer(), images[d.Object]; of != nil {
+			of.ImageId, d.pull = cmp.Or(i.GetName(), of.GetImageId()), i.GetPull()
+		}
+	}
+	return nil
+}
+
+// pullImage pulls the image of an app's step, unless the client has done so.
+func (c Service) pullImage(ctx context.Context, s Step, report *argonv1.ApplyResponse) error {
+	if !s.needsPull {
+		return nil
+	}
+	pull := func(ctx context.Context, req *argonv1.PullImageRequest) (*argonv1.PullImageResponse, error) {
+		return c.Images.Pull(ctx, req, func(*argonv1.PullImageResponse) error { return nil })
+	}
+	res, err := mutate(ctx, c, pull, &argonv1.PullImageRequest{Reference: s.appContainer().GetImageId(), Pull: s.pull})
+	if err != nil {
+		return err
+	}
+	s.setImage(res.GetImage().GetMeta().GetName())
+	report.Warnings = append(report.Warnings, res.GetWarnings()...)
+	return nil
+}

@@ -1,0 +1,100 @@
+package apply
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// alignMachine prepares an existing machine for a field-by-field comparison with its document. The
+// "have" argument describes the existing machine and is modified in place. The "want" argument is
+// the request from the document. alignMachine returns the volume resizes that the document
+// requires.
+func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes []*argonv1.ResizeVolumeRequest) {
+	if have.GetSpec().GetModel() == nil && want.GetSpec().GetModel() != nil {
+		have.Spec.Model = &argonv1.Model{} // Only some of its fields can change, so each is compared separately.
+	}
+	want.Stopped = want.GetStopped() || want.GetSpec().GetTemplate()
+	// A size in a machine's document is a minimum, because `argon volume resize` may have grown the
+	// volume beyond it.
+	sizeOf := func(volume string, desired uint64) uint64 {
+		v, _ := p.resources[object(catalog.KindVolume, volume)].(*argonv1.CreateVolumeRequest)
+		if desired > v.GetSizeBytes() {
+			resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: volume, SizeBytes: desired})
+		}
+		return min(desired, v.GetSizeBytes())
+	}
+	named := want.GetSpec().GetVolumeIds()
+	disks := slices.DeleteFunc(have.GetSpec().GetVolumeIds(), func(name string) bool { return p.auxiliary[name] && !slices.Contains(named, name) })
+	have.Replicas = want.GetReplicas() // irrelevant unless a disk was created with the machine
+	if len(disks) > 0 && !slices.Contains(named, disks[0]) && (want.GetImage() != "" || want.GetDiskBytes() > 0) {
+		have.Replicas = p.replicasOf(disks[0], want.GetReplicas())
+		have.DiskBytes, disks = sizeOf(disks[0], want.GetDiskBytes()), disks[1:] // the disk that was created with the machine
+	}
+	have.Spec.VolumeIds = disks
+	for _, v := range have.GetVolumes() {
+		if i := slices.IndexFunc(want.GetVolumes(), func(w *argonv1.AppVolume) bool { return w.GetName() == v.GetName() }); i >= 0 {
+			v.SizeBytes = sizeOf(v.GetName(), want.GetVolumes()[i].GetSizeBytes())
+			v.Replicas = p.replicasOf(v.GetName(), want.GetVolumes()[i].GetReplicas())
+		}
+	}
+	// The order of published ports has no meaning, and SetMachine does not preserve it.
+	position := func(port *argonv1.PublishedPort) int {
+		return slices.IndexFunc(want.GetSpec().GetPorts(), func(w *argonv1.PublishedPort) bool { return proto.Equal(w, port) })
+	}
+	slices.SortStableFunc(have.GetSpec().GetPorts(), func(a, b *argonv1.PublishedPort) int { return position(a) - position(b) })
+	return resizes
+}
+
+// replicasOf returns a volume's current replica count, for comparison with the count that the
+// document requests. It returns 0 if the document requests no particular count.
+func (p *State) replicasOf(volume string, desired uint32) uint32 {
+	if desired == 0 {
+		return 0
+	}
+	v, _ := p.resources[object(catalog.KindVolume, volume)].(*argonv1.CreateVolumeRequest)
+	return v.GetReplicas()
+}
+
+// applyMachineReplicas changes the replica counts of a machine's own disks and of its mounted volumes.
+func applyMachineReplicas(ctx context.Context, c Service, s Step, want *argonv1.CreateMachineRequest) error {
+	changes := func(path string) bool {
+		return slices.ContainsFunc(s.changes, func(c Change) bool { return c.Path == path })
+	}
+	if changes("replicas") {
+		if _, err := mutate(ctx, c, c.Machines.SetMachine, &argonv1.SetMachineRequest{Name: s.Name, Replicas: want.GetReplicas()}); err != nil {
+			return err
+		}
+	}
+	for _, v := range want.GetVolumes() {
+		if v.GetReplicas() == 0 || !changes("volumes.replicas") {
+			continue
+		}
+		if _, err := mutate(ctx, c, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: v.GetName(), Replicas: v.GetReplicas()}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// replacePorts makes req replace a machine's published ports. The request is one transaction, so the
+// ports that stay keep their connections.
+func replacePorts(req *argonv1.SetMachineRequest, have, want []*argonv1.PublishedPort) {
+	if slices.EqualFunc(have, want, func(a, b *argonv1.PublishedPort) bool { return proto.Equal(a, b) }) {
+		return
+	}
+	for _, p := range have {
+		list := &req.Unpublish
+		if p.GetUdp() {
+			list = &req.UnpublishUdp
+		}
+		if !slices.Contains(*list, p.GetClusterPort()) { // A port may be published on several addresses.
+			*list = append(*list, p.GetClusterPort())
+		}
+	}
+	req.Publish = want
+}

@@ -1,0 +1,328 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/reference"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
+)
+
+// removalScope selects the resources that a request removes.
+type removalScope struct {
+	selector map[string]string
+	// delete removes the resources that the documents define. Without it, they are kept.
+	delete bool
+	// keepData keeps volumes and shares, including the disks of removed machines.
+	keepData bool
+}
+
+// Prune removes one resource. It first checks that the resource still matches the label selector
+// and is still unused, because the cluster may have changed since the removal was planned.
+func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1.PruneResponse, error) {
+	scope := removalScope{selector: req.GetSelector(), delete: req.GetDelete(), keepData: req.GetKeepData()}
+	if len(scope.selector) == 0 && !scope.delete {
+		return nil, resource.Invalidf("pruning requires a label selector")
+	}
+	desired, now, err := c.load(ctx, req.GetFiles(), scope)
+	if err != nil {
+		return nil, err
+	}
+	p, target := newPruner(now, desired, scope), object(req.GetKind(), req.GetName())
+	if !p.matches(target) || p.reasonToKeep(target) != "" {
+		return nil, resource.Errorf(resource.ReasonConflict, "cannot prune %s: it does not match the selector, is defined in the applied files, or is in use", target)
+	}
+	removal := p.removal(target)
+	if err := p.check(removal); err != nil {
+		return nil, err
+	}
+	if req.GetRevision() == 0 { // the labels must not change between the check and the removal
+		req.Revision = removal.GetRevision()
+	}
+	if err := kindNamed(target.Kind).remove(ctx, c, req); err != nil {
+		return nil, err
+	}
+	return &argonv1.PruneResponse{}, nil
+}
+
+// planPrune returns the resources to remove within a scope. A resource is listed before those
+// that it depends on. planPrune also returns a warning for each resource that is in the scope
+// but is kept.
+func (p *State) planPrune(desired []*Document, scope removalScope) (removals []*argonv1.PruneStep, warnings []string, err error) {
+	if len(scope.selector) == 0 && !scope.delete {
+		return nil, nil, nil
+	}
+	pruner := newPruner(p, desired, scope)
+	for _, k := range slices.Backward(kinds) {
+		for _, name := range p.dependentsFirst(k.name()) {
+			key := object(k.name(), name)
+			if !pruner.matches(key) {
+				continue
+			}
+			if reason := pruner.reasonToKeep(key); reason != "" {
+				if scope.delete && p.running[key] && pruner.exemption(key) == "" {
+					return nil, nil, resource.Errorf(resource.ReasonInUse, "cannot delete %s, because %s", key, reason)
+				}
+				warnings = append(warnings, fmt.Sprintf("%s is kept, because %s", key, reason))
+				continue
+			}
+			r := pruner.removal(key)
+			if err := pruner.check(r); err != nil {
+				return nil, nil, err
+			}
+			removals = append(removals, r)
+		}
+	}
+	return removals, warnings, nil
+}
+
+// dependentsFirst returns the names of the resources of a kind. An app precedes the apps that it
+// depends on, so that it can still reach them while it shuts down.
+func (p *State) dependentsFirst(kind string) (names []string) {
+	seen := map[string]bool{}
+	var visit func(name string)
+	visit = func(name string) {
+		if seen[name] {
+			return
+		}
+		seen[name] = true
+		app, _ := p.resources[object(kind, name)].(*argonv1.CreateAppRequest)
+		for _, d := range app.GetSpec().GetDependsOn() {
+			visit(d.GetApp())
+		}
+		names = append(names, name)
+	}
+	for _, name := range slices.Backward(p.namesOf(kind)) {
+		visit(name)
+	}
+	slices.Reverse(names)
+	return names
+}
+
+// pruner decides for one resource at a time whether it may be pruned.
+type pruner struct {
+	removalScope
+	state *State
+	// declared holds the resources that a document keeps, and deleted those that a document removes.
+	declared, deleted map[resource.Object]bool
+	// users lists everything that can depend on a resource and so prevent its removal. The YAML
+	// documents come first, followed by the existing resources.
+	users []user
+}
+
+// newPruner returns a pruner. It resolves the references in the documents to names.
+func newPruner(state *State, desired []*Document, scope removalScope) pruner {
+	p := pruner{state: state, removalScope: scope, declared: map[resource.Object]bool{}, deleted: map[resource.Object]bool{}}
+	replaced := map[resource.Object]bool{} // Such a resource will use only what its document lists.
+	for _, d := range desired {
+		irreplaceable := d.Kind == catalog.KindSecret && d.present["value"] == nil
+		if scope.delete && !d.directives.External && !(irreplaceable && scope.keepData) {
+			p.deleted[d.Object] = true
+			continue
+		}
+		reference.Rename(d.Request, state.nameOf)
+		p.declared[d.Object], replaced[d.Object] = true, d.directives.Replace
+		p.users = append(p.users, newUser(d.Object, d.Request))
+	}
+	for _, k := range kinds {
+		for _, name := range state.namesOf(k.name()) {
+			key := object(k.name(), name)
+			if !replaced[key] {
+				p.users = append(p.users, newUser(key, state.resources[key]))
+			}
+		}
+	}
+	return p
+}
+
+// matches reports whether a resource is a candidate for pruning. The resource must exist, must have
+// the selector's labels or be deleted by a document, and must not be kept by a document. A volume that belongs to a
+// machine never matches, because it is removed only together with the machine.
+func (p pruner) matches(key resource.Object) bool {
+	meta := p.state.meta[key]
+	if meta == nil || p.declared[key] || key.Kind == catalog.KindVolume && p.state.ownerOf(key.Name) != "" {
+		return false
+	}
+	return p.deleted[key] || len(p.selector) > 0 && resource.HasLabels(meta.GetLabels(), p.selector)
+}
+
+// inheritedLabel checks whether a cloned resource matches the selector through a label that it
+// inherited from its source. It returns that label's key, or "" if there is no such label. Such a
+// object is not pruned, because nobody labeled it explicitly.
+func (p pruner) inheritedLabel(key resource.Object) string {
+	for _, label := range p.state.meta[key].GetInheritedLabels() {
+		if _, selected := p.selector[label]; selected {
+			return label
+		}
+	}
+	return ""
+}
+
+// reasonToKeep returns the reason why a resource must not be pruned even though it matches the
+// label selector, or "" if there is none.
+func (p pruner) reasonToKeep(key resource.Object) string {
+	if reason := p.exemption(key); reason != "" {
+		return reason
+	}
+	if u, ok := p.remainingUser(key, map[resource.Object]bool{}); ok {
+		return fmt.Sprintf("%s depends on it", u)
+	}
+	return ""
+}
+
+// exemption is like reasonToKeep, but ignores the resource's dependents.
+func (p pruner) exemption(key resource.Object) string {
+	switch label := p.inheritedLabel(key); {
+	case label != "":
+		return fmt.Sprintf("it inherited the label %s when it was cloned", label)
+	case p.keepData && (key.Kind == catalog.KindVolume || key.Kind == kindShare):
+		return "it holds data"
+	case kindNamed(key.Kind).remove == nil:
+		return fmt.Sprintf("a %s must be removed individually", key.Kind)
+	}
+	return ""
+}
+
+// remainingUser looks for a document or resource that depends on the resource identified by key. It
+// ignores dependents that are being pruned themselves. The "visited" map holds the resources that
+// the search has already reached, because dependencies can form cycles.
+func (p pruner) remainingUser(key resource.Object, visited map[resource.Object]bool) (_ resource.Object, ok bool) {
+	visited[key] = true
+	removal := p.removal(key)
+	for _, u := range p.users {
+		if visited[u.key] || !u.needs(removal) {
+			continue
+		}
+		if !p.matches(u.key) || p.exemption(u.key) != "" {
+			return u.key, true
+		}
+		if _, ok := p.remainingUser(u.key, visited); ok {
+			return u.key, true
+		}
+	}
+	return resource.Object{}, false
+}
+
+// check returns an error if a removal would destroy a volume that a document defines, or a resource
+// that has deletion protection.
+func (p pruner) check(r *argonv1.PruneStep) error {
+	destroyed := []resource.Object{keyOf(r.GetResource())}
+	for _, v := range r.GetVolumes() {
+		if p.declared[object(catalog.KindVolume, v)] {
+			return resource.Errorf(resource.ReasonInUse, "pruning %s would destroy volume %s, which is in a document that is being applied", destroyed[0], v)
+		}
+		destroyed = append(destroyed, object(catalog.KindVolume, v))
+	}
+	// Check deletion protection now. The remove operations check it too, but by then other
+	// resources would already have been removed.
+	for _, key := range destroyed {
+		if err := resource.CheckUnprotected(key.Kind, p.state.meta[key]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ownerOf returns the name of the machine that owns a volume, or "" if there is none. Removing that
+// machine also destroys the volume.
+func (p *State) ownerOf(volume string) string {
+	return p.names[object(catalog.KindMachine, p.volumes[volume].GetOwnerMachineId())]
+}
+
+func (p pruner) removal(key resource.Object) *argonv1.PruneStep {
+	r := &argonv1.PruneStep{Resource: &argonv1.ResourceRef{Kind: key.Kind, Name: key.Name}, Revision: p.state.meta[key].GetRevision(), Running: p.state.running[key]}
+	if m, ok := p.state.resources[key].(*argonv1.CreateMachineRequest); ok && !p.keepData {
+		r.Volumes = slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(v string) bool { return p.state.ownerOf(v) != key.Name })
+	}
+	return r
+}
+
+// user is a document or an existing resource, together with the resources that it depends on.
+type user struct {
+	key resource.Object
+	// uses holds the resources that the document or resource refers to.
+	uses map[resource.Object]bool
+	// mounts holds the volume mounts, whose names may contain an instance placeholder.
+	mounts []*argonv1.AppVolume
+}
+
+func newUser(key resource.Object, request proto.Message) user {
+	u := user{key: key, uses: map[resource.Object]bool{}}
+	for _, r := range reference.All(request) {
+		u.uses[object(r.Kind, r.Name)] = true
+		if r.Kind == catalog.KindMachine { // it may be an instance of an app, or the file server of a share
+			u.uses[object(kindShare, r.Name)] = true
+			u.uses[object(catalog.KindApp, r.Name)], u.uses[object(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))] = true, true
+		}
+	}
+	switch r := request.(type) {
+	case *argonv1.CreateMachineRequest:
+		u.mounts = r.GetVolumes()
+	case *argonv1.CreateShareRequest:
+		u.mounts = []*argonv1.AppVolume{{Name: sharerecord.VolumeName(r.GetName())}, {Name: sharerecord.RecoveryVolumeName(r.GetName())}}
+	case *argonv1.CreateAppRequest:
+		u.mounts = r.GetSpec().GetVolumes()
+		u.uses[object(catalog.KindApp, r.GetSpec().GetTemplate().GetContainer().GetMessagingGroup())] = true
+	}
+	return u
+}
+
+// needs reports whether the document or resource u depends on anything that removal r would
+// destroy.
+func (u user) needs(r *argonv1.PruneStep) bool {
+	usesVolume := func(name string) bool {
+		return u.uses[object(catalog.KindVolume, name)] ||
+			slices.ContainsFunc(u.mounts, func(v *argonv1.AppVolume) bool { return appplan.MatchesVolume(v, name) })
+	}
+	if r.GetResource().GetKind() == catalog.KindVolume {
+		return usesVolume(r.GetResource().GetName())
+	}
+	return u.uses[keyOf(r.GetResource())] || slices.ContainsFunc(r.GetVolumes(), usesVolume)
+}
+
+func removeVolume(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.Volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: r.GetName(), Revision: r.GetRevision(), AcceptedLosses: r.GetAcceptedLosses()})
+	return err
+}
+
+func removeShare(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.Shares.RemoveShare, &argonv1.RemoveShareRequest{Name: r.GetName(), Revision: r.GetRevision(), AcceptedLosses: r.GetAcceptedLosses()})
+	return err
+}
+
+func removeMachine(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: r.GetName(), KeepVolumes: r.GetKeepData(), Revision: r.GetRevision(), Force: r.GetForce(), AcceptedLosses: r.GetAcceptedLosses()})
+	return err
+}
+
+func removeApp(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.Apps.RemoveApp, &argonv1.RemoveAppRequest{Name: r.GetName(), Revision: r.GetRevision(), Force: r.GetForce(), AcceptedLosses: r.GetAcceptedLosses()})
+	return err
+}
+
+func removeNetwork(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.Networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: r.GetName(), Revision: r.GetRevision()})
+	return err
+}
+
+func removeFirewallRule(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.Firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: r.GetName(), Revision: r.GetRevision()})
+	return err
+}
+
+func removeFloatingIP(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.FloatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: r.GetName(), Revision: r.GetRevision()})
+	return err
+}
+
+func removeNotifier(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+	_, err := mutate(ctx, c, c.Notifiers.RemoveNotifier, &argonv1.RemoveNotifierRequest{Name: r.GetName(), Revision: r.GetRevision()})
+	return err
+}

@@ -1,0 +1,119 @@
+package apply
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/resource/apps"
+	"github.com/argon-cluster/argon/internal/resource/machines"
+	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// checkDocument finds the mistakes in a document that would otherwise fail a step after earlier
+// steps have changed the cluster.
+func (p *State) checkDocument(d *Document) error {
+	exists := p.names[d.Object] != ""
+	if d.directives.External && !exists {
+		return errors.New("declared as external, but does not exist")
+	}
+	if err := cmp.Or(p.checkComposeOwner(d), p.checkComposeStorage(d), p.checkRegistry(d), p.checkBackupTarget(d)); err != nil {
+		return err
+	}
+	s, ok := d.Request.(*argonv1.SetSecretRequest)
+	switch {
+	case !ok:
+	case s.GetRevision() != 0 || len(s.GetRemoveLabels()) > 0 || s.GetAllowEmpty():
+		return errors.New("a secret has only a name, a value and labels")
+	case !exists && d.present["value"] == nil:
+		return errors.New("value is required")
+	case len(s.GetValue()) > secrets.MaxSecret:
+		return fmt.Errorf("value is larger than %s", humanize.IBytes(secrets.MaxSecret))
+	}
+	return nil
+}
+
+// dryRun validates the steps for networks and apps against the state that the earlier steps would
+// leave. It ends without an error at the first step whose effect on later steps it cannot predict.
+func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, steps []Step) (err error) {
+	for i := 0; i < len(steps) && err == nil; i++ {
+		switch s := steps[i]; request := proto.Clone(s.desired).(type) {
+		case *argonv1.CreateVolumeRequest, *argonv1.CreateShareRequest, *argonv1.SetRegistryRequest:
+		case *argonv1.SetSecretRequest:
+			if len(s.changes) == 0 {
+				st = c.assume(st, &argonv1.Secret{Meta: st.NewMeta(s.Name), Values: []*argonv1.SecretValue{{Version: 1}}})
+			}
+		case *argonv1.CreateNetworkRequest:
+			if len(s.changes) > 0 {
+				return nil
+			}
+			var n *argonv1.Network
+			if n, err = networks.PlanCreate(ctx, st, request); err == nil {
+				st = c.assume(st, n)
+			}
+		case *argonv1.CreateAppRequest:
+			if err := machines.CheckMounts(s.Object, request.GetSpec().GetVolumes()); err != nil {
+				return err
+			}
+			omitPlannedStorage(request.GetSpec(), steps)
+			if needed := now.imageOf(s); needed != nil && needed.GetName() == "" {
+				st = c.assumeImage(st, request.GetSpec().GetTemplate().GetContainer())
+			}
+			st, err = c.dryRunApp(ctx, st, s, request)
+		default:
+			return nil
+		}
+	}
+	return err
+}
+
+// assume returns a state that also contains a new record.
+func (c Service) assume(st *catalog.State, r catalog.Record) *catalog.State {
+	next, _ := c.Env.Store.Txn().Create(r).Preview(st)
+	return next
+}
+
+// assumeImage replaces an image that has yet to be imported with one that suits every app and server.
+func (c Service) assumeImage(st *catalog.State, of *argonv1.Container) *catalog.State {
+	i := &argonv1.Image{
+		Meta: st.NewMeta(strings.ToLower(catalog.NewID())), SourceFormat: string(image.App),
+		Config: &argonv1.ImageConfig{Entrypoint: []string{"true"}, Health: &argonv1.HealthCheck{Command: []string{"true"}}},
+	}
+	for number := range argonv1.Architecture_name {
+		i.Architectures = append(i.Architectures, argonv1.Architecture(number))
+	}
+	of.ImageId = i.GetMeta().GetName()
+	return c.assume(st, i)
+}
+
+// omitPlannedStorage removes the mounts of the volumes and shares that the steps create or change.
+func omitPlannedStorage(spec *argonv1.AppSpec, steps []Step) {
+	planned := func(kind, name string) bool {
+		return slices.ContainsFunc(steps, func(s Step) bool { return s.Object == object(kind, name) })
+	}
+	spec.Volumes = slices.DeleteFunc(spec.Volumes, func(v *argonv1.AppVolume) bool { return planned(catalog.KindVolume, appplan.VolumeName(v, 1)) })
+	spec.Template.Shares = slices.DeleteFunc(spec.Template.Shares, func(m *argonv1.ShareMount) bool { return planned(kindShare, m.GetName()) })
+}
+
+func (c Service) dryRunApp(ctx context.Context, st *catalog.State, s Step, request *argonv1.CreateAppRequest) (*catalog.State, error) {
+	return c.Env.DryRun(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
+		app := proto.CloneOf(catalog.NamedIn(&st.Apps, st.Project(), s.Name))
+		if len(s.changes) == 0 || app == nil {
+			return apps.PlanCreate(st, txn, request, nil)
+		}
+		err := c.Apps.PlanUpdate(st, app, &argonv1.SetAppRequest{Name: s.Name, Spec: request.GetSpec()})
+		txn.Put(app)
+		return err
+	})
+}

@@ -1,0 +1,214 @@
+package tenancy
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/dustin/go-humanize"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/runopts"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+)
+
+// firstUnprivilegedPort is the lowest port that a Linux process can bind without being root.
+const firstUnprivilegedPort = 1024
+
+// Need is one use of a host feature by a workload.
+type Need struct {
+	Feature argonv1.HostAccess
+	// What describes the use, as in "capability SYS_PTRACE".
+	What string
+}
+
+// SpecOf returns the spec of a machine or the instance template of an app, and nil for other records.
+func SpecOf(r catalog.Record) *argonv1.MachineSpec {
+	switch r := r.(type) {
+	case *argonv1.Machine:
+		return r.GetSpec()
+	case *argonv1.App:
+		return r.GetSpec().GetTemplate()
+	}
+	return nil
+}
+
+// NeedsOf returns the host features without which a machine or an app cannot run.
+func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
+	spec := SpecOf(r)
+	needs = spoofingNeeds(st, spec)
+	for _, p := range spec.GetPorts() {
+		needs = append(needs, portNeeds(r.(record.Workload), p)...)
+	}
+	needs = append(needs, containerNeeds(spec.GetContainer())...)
+	m, _ := r.(*argonv1.Machine)
+	if m == nil || record.IsContainer(m) {
+		if len(spec.GetShares()) > 0 {
+			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_SHARE_MOUNTS, "a share in a container"})
+		}
+		return needs
+	}
+	if spec.GetCpuset() != "" {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_CPU_PINNING, "pinning to CPUs " + spec.GetCpuset()})
+	}
+	if page := spec.GetHugePageBytes(); page != 0 {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_HUGE_PAGES, humanize.IBytes(spec.GetMemoryBytes()) + " in huge pages of " + humanize.IBytes(page)})
+	}
+	if record.WantsNesting(spec.GetModel()) {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_NESTED_VIRTUALIZATION, "nested virtualization"})
+	}
+	if !canVirtualize(st, spec) {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_EMULATION, "emulation"})
+	}
+	// Placement keeps a restricted machine off Xen, unless the machine asks for Xen.
+	if boot := spec.GetDirectBoot(); boot != nil && (hardware.WantsXen(spec.GetModel()) || !m.GetRestricted() && anyServer(st, hardware.PlatformOf(spec).UsesXen)) {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS, "kernel " + boot.GetKernel() + " on Xen"})
+	}
+	return needs
+}
+
+// portNeeds returns the ways in which a published port could pose as a service of the servers.
+func portNeeds(w record.Workload, p *argonv1.PublishedPort) (needs []Need) {
+	const feature = argonv1.HostAccess_HOST_ACCESS_LOW_PORTS
+	port := "port " + record.FormatPort(p.GetClusterPort(), p.GetUdp())
+	if p.GetClusterPort() < firstUnprivilegedPort {
+		needs = append(needs, Need{feature, port})
+	}
+	if a := record.PortAddress(p); a.IsLoopback() {
+		needs = append(needs, Need{feature, port + " on " + a.String()})
+	} else if record.OpensOnLoopback(w, p) {
+		needs = append(needs, Need{feature, port + " on localhost"})
+	}
+	return needs
+}
+
+// containerNeeds returns the options of a container that reach more of the kernel than the defaults.
+func containerNeeds(c *argonv1.Container) (needs []Need) {
+	add := func(format string, args ...any) {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_CAPABILITIES, fmt.Sprintf(format, args...)})
+	}
+	for _, name := range c.GetCapabilities() {
+		if !runopts.IsDefaultCapability(name) {
+			add("capability %s", name)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.GetSysctls())) {
+		if !runopts.IsSafeSysctl(name) {
+			add("sysctl %s=%s", name, c.GetSysctls()[name])
+		}
+	}
+	for _, l := range c.GetUlimits() {
+		if !runopts.IsSafeUlimit(l.GetName()) && l.GetHard() != 0 {
+			add("ulimit %s=%d", l.GetName(), l.GetHard())
+		}
+	}
+	return needs
+}
+
+// canVirtualize reports whether any server can run a machine without emulating it.
+func canVirtualize(st *catalog.State, spec *argonv1.MachineSpec) bool {
+	platform := hardware.PlatformOf(spec)
+	return spec.GetAcceleration() != argonv1.Acceleration_ACCELERATION_TCG && anyServer(st, func(s *argonv1.Server) bool {
+		return s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && platform.Native(s) || platform.UsesXen(s)
+	})
+}
+
+func anyServer(st *catalog.State, match func(*argonv1.Server) bool) bool {
+	for s := range st.Servers.Values() {
+		if match(s) {
+			return true
+		}
+	}
+	return false
+}
+
+// IsBuiltIn reports whether a container runs a part of Argon: a file server, a server's mount of a
+// share, or a message bus.
+func IsBuiltIn(s *argonv1.MachineSpec) bool {
+	return record.ServesShare(s) || s.GetContainer().GetBus()
+}
+
+// Reserved describes a record that only cluster admins may create, change or remove, because it
+// affects the servers or other projects. It returns "" for any other record.
+func Reserved(st *catalog.State, r catalog.Record) string {
+	switch r := r.(type) {
+	case *argonv1.Network:
+		if r.GetSpec().GetBridged() != nil {
+			return "a bridged network"
+		}
+	case *argonv1.FirewallRule:
+		for p := range st.Projects.Values() {
+			if slices.Contains(p.GetSpec().GetNetworkIds(), r.GetSpec().GetNetworkId()) {
+				return "a firewall rule of a shared network"
+			}
+		}
+	case *argonv1.Volume:
+		if HoldsMessages(st, r) || HoldsMessages(st, st.Volumes.Get(r.GetBase().GetVolumeId())) {
+			return "the volume of a message bus"
+		}
+	}
+	switch spec := SpecOf(r); {
+	case spec.GetContainer().GetBus():
+		return "a message bus"
+	case len(spec.GetContainer().GetDevices()) > 0:
+		return "an app with devices of its server"
+	case record.ServerMount(spec) != nil:
+		return "a server's mount of a share"
+	}
+	return ""
+}
+
+// HoldsMessages reports whether a volume belongs to a message bus, which serves all projects.
+func HoldsMessages(st *catalog.State, v *argonv1.Volume) bool {
+	if v.GetMeta().GetLabels()[labelMessages] != "" {
+		return true
+	}
+	for m := range st.MachinesOf(v.GetMeta().GetId()) {
+		return m.GetSpec().GetContainer().GetBus()
+	}
+	return false
+}
+
+// labelMessages marks a volume for HoldsMessages. Like any change to such a volume, setting or removing
+// the label requires a cluster admin.
+const labelMessages = "bus-data"
+
+// MarkMessages records that a volume holds the messages of all projects, even while no bus uses it.
+func MarkMessages(v *argonv1.Volume) {
+	labels := map[string]string{labelMessages: "true"}
+	maps.Copy(labels, v.GetMeta().GetLabels())
+	v.Meta.Labels = labels
+}
+
+// Grantee is a machine or an app.
+type Grantee interface {
+	catalog.Record
+	GetRequiredGrants() []argonv1.HostAccess
+}
+
+// RequiredGrants returns the field required_grants for a change from old, which may be nil, to g. The host
+// access that a cluster admin adds requires no grant.
+func RequiredGrants[T Grantee](st *catalog.State, old, g T, admin bool) (grants []argonv1.HostAccess) {
+	had, inherited := NeedsOf(st, old), slices.Concat(old.GetRequiredGrants(), g.GetRequiredGrants())
+	for _, need := range NeedsOf(st, g) {
+		if slices.Contains(inherited, need.Feature) || !admin && !slices.Contains(had, need) {
+			grants = append(grants, need.Feature)
+		}
+	}
+	slices.Sort(grants)
+	return slices.Compact(grants)
+}
+
+// CheckRequiredGrants returns an error if an app's project has lost a grant that the app requires.
+func CheckRequiredGrants(st *catalog.State, app *argonv1.App) error {
+	project := app.GetMeta().GetProject()
+	for _, feature := range app.GetRequiredGrants() {
+		if !record.HasHostAccess(st.ProjectByKey(project), feature) {
+			return fmt.Errorf("host access %s is no longer allowed in project %s",
+				record.FormatEnum(feature), record.ProjectName(project))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,241 @@
+// Package tenancy measures the resources that a project uses, and finds the host features that a
+// workload needs. Its functions are pure. Package resource applies them to every transaction.
+package tenancy
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"math/bits"
+	"slices"
+	"strconv"
+
+	"github.com/dustin/go-humanize"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
+)
+
+// Usage holds the amounts that a quota limits. See argonv1.Quota for what they include.
+type Usage struct{ CPUs, MemoryBytes, StorageBytes, IPs uint64 }
+
+// Proto returns the usage in the form that the API reports.
+func (u Usage) Proto() *argonv1.Quota {
+	return &argonv1.Quota{Cpus: &u.CPUs, MemoryBytes: &u.MemoryBytes, StorageBytes: &u.StorageBytes, Ips: &u.IPs}
+}
+
+// UsageOf returns the usage of the project in which st resolves names. An app counts with all the
+// instances and volumes that its specification calls for, because the controller creates them
+// without checking the quota. The cost is linear in the size of the project.
+func UsageOf(st *catalog.State) Usage {
+	return usageOf(st, func(app *argonv1.App) (uint64, uint64) { return instanceCounts(st, app.GetSpec()) })
+}
+
+// CheckInstanceQuota returns an error if the quota cannot cover another instance of an app that runs on every
+// server. Admission has counted only the servers that existed at that time.
+func CheckInstanceQuota(st *catalog.State, g *argonv1.App) error {
+	quota := st.ProjectByKey(g.GetMeta().GetProject()).GetSpec().GetQuota()
+	if quota == nil || !g.GetSpec().GetEverywhere() {
+		return nil
+	}
+	usageWith := func(added uint64) Usage {
+		return usageOf(st.InProjectOf(g), func(app *argonv1.App) (uint64, uint64) {
+			if !app.GetSpec().GetEverywhere() {
+				return instanceCounts(st, app.GetSpec())
+			}
+			n := uint64(len(slices.Collect(st.InstancesOf(app.GetMeta().GetId()))))
+			if app.GetMeta().GetId() == g.GetMeta().GetId() {
+				n += added
+			}
+			return n, n
+		})
+	}
+	_, err := CheckQuota(quota, usageWith(0), usageWith(1))
+	return err
+}
+
+func usageOf(st *catalog.State, instances func(*argonv1.App) (total, concurrent uint64)) (u Usage) {
+	for m := range st.Machines.InProject() {
+		if m.GetInstanceOf() == nil {
+			u.addMachine(st, m)
+		}
+	}
+	for app := range st.Apps.InProject() {
+		total, concurrent := instances(app)
+		u.addApp(st, app, total, concurrent)
+	}
+	for v := range st.Volumes.InProject() {
+		u.addStorage(max(v.GetSizeBytes(), v.GetDesiredSizeBytes()), 1)
+		for _, s := range v.GetSnapshots() {
+			if s.GetTemporaryFor() == nil && !record.ForBackup(s) {
+				u.addStorage(cmp.Or(s.GetSizeBytes(), v.GetSizeBytes()), 1)
+			}
+		}
+	}
+	for i := range st.Images.InProject() {
+		u.addStorage(i.GetSizeBytes(), 1)
+	}
+	for a := range st.FloatingIPs.InProject() {
+		u.IPs += uint64(len(a.GetSpec().GetIps()))
+	}
+	return u
+}
+
+// addStorage adds n times size. The sum saturates, so that huge requests cannot overflow it.
+func (u *Usage) addStorage(size, n uint64) {
+	high, product := bits.Mul64(size, n)
+	sum, carry := bits.Add64(u.StorageBytes, product, 0)
+	if u.StorageBytes = sum; high != 0 || carry != 0 {
+		u.StorageBytes = math.MaxUint64
+	}
+}
+
+func (u *Usage) addMachine(st *catalog.State, m *argonv1.Machine) {
+	// A running machine keeps its hardware until it restarts, even if its specification has shrunk.
+	spec, active := m.GetSpec(), m.GetAssignment().GetActiveHardware()
+	u.CPUs += uint64(max(spec.GetCpus(), active.GetCpus()))
+	u.MemoryBytes += max(spec.GetMemoryBytes(), active.GetMemoryBytes())
+	u.IPs += bridgedNICs(st, spec)
+	u.reserveCheckpoints(st, m)
+}
+
+// reserveCheckpoints adds the storage that the controller and the agents will allocate for a machine's checkpoints
+// without checking the quota.
+func (u *Usage) reserveCheckpoints(st *catalog.State, m *argonv1.Machine) {
+	var future, withoutSnapshots uint64
+	if m.GetSpec().GetCheckpointInterval().AsDuration() > 0 {
+		future = uint64(max(1, m.GetSpec().GetCheckpointsKept())) + 1 // The oldest goes once the next is ready.
+	}
+	for c := range st.CheckpointsOf(m.GetMeta().GetId()) {
+		scheduled := c.GetPurpose() == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED
+		if future > 0 && scheduled && st.Volumes.Has(c.GetMemoryVolumeId()) {
+			future--
+		}
+		if record.BeingTaken(c) && !record.ForSuspend(c) && len(c.GetSnapshots()) == 0 {
+			withoutSnapshots++
+		}
+	}
+	if future > 0 {
+		u.addStorage(workload.MemoryVolumeBytes(m), future)
+	}
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		u.addStorage(st.Volumes.Get(id).GetSizeBytes(), future+withoutSnapshots)
+	}
+}
+
+func (u *Usage) addApp(st *catalog.State, app *argonv1.App, total, concurrent uint64) {
+	u.CPUs += peak(st, app, concurrent, func(s *argonv1.MachineSpec) uint64 { return uint64(max(1, s.GetCpus())) })
+	u.MemoryBytes += peak(st, app, concurrent, (*argonv1.MachineSpec).GetMemoryBytes)
+	u.IPs += peak(st, app, total, func(s *argonv1.MachineSpec) uint64 { return bridgedNICs(st, s) })
+	u.addStorage(app.GetSubvolume().GetSizeBytes(), 1)
+	for _, s := range app.GetSubvolume().GetSnapshots() {
+		if s.GetBackupJobId() == "" {
+			u.addStorage(app.GetSubvolume().GetSizeBytes(), 1)
+		}
+	}
+	layer := func(s *argonv1.MachineSpec) uint64 { return s.GetContainer().GetWritableLayerBytes() }
+	u.addStorage(peak(st, app, concurrent, layer), 1)
+	if len(app.GetSpec().GetVolumes()) == 0 {
+		return
+	}
+	numbers := appplan.Numbers(st, app, int(min(total, appplan.MaxInstances)))
+	for _, want := range appplan.DistinctVolumes(app.GetSpec().GetVolumes()) {
+		for _, n := range numbers {
+			v := catalog.NamedIn(&st.Volumes, st.Project(), appplan.VolumeName(want, n))
+			if has := max(v.GetSizeBytes(), v.GetDesiredSizeBytes()); v == nil {
+				u.addStorage(cmp.Or(want.GetSizeBytes(), appplan.NewVolumeBytes), 1)
+			} else if want.GetSizeBytes() > has {
+				u.addStorage(want.GetSizeBytes()-has, 1)
+			}
+		}
+	}
+}
+
+// peak returns the largest amount of a resource that an app's instances can hold until its update is complete.
+// An update can stall at any point, so each instance counts with the larger of its old and its new size.
+func peak(st *catalog.State, app *argonv1.App, concurrent uint64, amount func(*argonv1.MachineSpec) uint64) uint64 {
+	each := amount(app.GetSpec().GetTemplate())
+	current, planned := uint64(0), concurrent*each
+	for m := range st.InstancesOf(app.GetMeta().GetId()) {
+		own := amount(m.GetSpec())
+		if m.GetAssignment().GetServerId() != "" {
+			current += own
+		}
+		switch {
+		case !record.ToRun(m):
+		case isSurge(app, m):
+			planned += own
+		case own > each:
+			planned += own - each
+		}
+	}
+	return max(current, planned)
+}
+
+// isSurge reports whether an instance is the additional one of a start-first update.
+func isSurge(app *argonv1.App, m *argonv1.Machine) bool {
+	s, of := app.GetSpec(), m.GetInstanceOf()
+	return app.GetUpdating() && of.GetNumber() == appplan.SurgeNumber(s) && of.GetRevision() == app.GetRevision() &&
+		appplan.StartsFirst(s)
+}
+
+// WithInstance returns the usage with one more instance of an app that has no volumes.
+func (u Usage) WithInstance(st *catalog.State, template *argonv1.MachineSpec) Usage {
+	u.CPUs += uint64(max(1, template.GetCpus()))
+	u.MemoryBytes += template.GetMemoryBytes()
+	u.IPs += bridgedNICs(st, template)
+	u.addStorage(template.GetContainer().GetWritableLayerBytes(), 1)
+	return u
+}
+
+// instanceCounts returns how many instances an app has, and how many of them run at the same time.
+func instanceCounts(st *catalog.State, s *argonv1.AppSpec) (total, concurrent uint64) {
+	switch job := s.GetJob(); {
+	case job != nil:
+		return uint64(job.GetTasks()), uint64(min(job.GetTasks(), cmp.Or(job.GetParallel(), job.GetTasks())))
+	case s.GetSingleton(), record.ServerMount(s.GetTemplate()) != nil:
+		return 1, 1
+	case s.GetEverywhere():
+		return uint64(st.Servers.Len()), uint64(st.Servers.Len())
+	}
+	return uint64(s.GetInstances()), uint64(s.GetInstances())
+}
+
+func bridgedNICs(st *catalog.State, s *argonv1.MachineSpec) (n uint64) {
+	for _, nic := range s.GetNetworks() {
+		if st.Networks.Get(nic.GetNetworkId()).GetSpec().GetBridged() != nil {
+			n++
+		}
+	}
+	return n
+}
+
+// CheckQuota returns an error if a change from before to after increases an amount beyond its
+// limit. A project that is over its quota can therefore still shrink. It also reports whether any
+// limited amount increases.
+func CheckQuota(q *argonv1.Quota, before, after Usage) (grows bool, err error) {
+	count := func(n uint64) string { return strconv.FormatUint(n, 10) }
+	for _, r := range []struct {
+		name          string
+		limit         *uint64
+		before, after uint64
+		format        func(uint64) string
+	}{
+		{"vCPU", q.Cpus, before.CPUs, after.CPUs, count},
+		{"memory", q.MemoryBytes, before.MemoryBytes, after.MemoryBytes, humanize.IBytes},
+		{"storage", q.StorageBytes, before.StorageBytes, after.StorageBytes, humanize.IBytes},
+		{"IP", q.Ips, before.IPs, after.IPs, count},
+	} {
+		if r.limit == nil || r.after <= r.before {
+			continue
+		}
+		if r.after > *r.limit {
+			return true, fmt.Errorf("%s quota exceeded: %s requested, %s of %s in use", r.name, r.format(r.after-r.before), r.format(r.before), r.format(*r.limit))
+		}
+		grows = true
+	}
+	return grows, nil
+}

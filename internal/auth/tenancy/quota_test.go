@@ -1,0 +1,92 @@
+package tenancy
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
+)
+
+// Each case updates an app whose only instance has four vCPUs, a writable layer and the volume data-1.
+func TestUsageCoversTheWholeUpdate(t *testing.T) {
+	for name, tt := range map[string]struct {
+		spec *argonv1.AppSpec
+		want Usage
+	}{
+		"a smaller instance":      {&argonv1.AppSpec{Instances: 1}, Usage{CPUs: 4, StorageBytes: 11}},
+		"more, smaller instances": {&argonv1.AppSpec{Instances: 4}, Usage{CPUs: 7, StorageBytes: 41}},
+		"new instance numbers":    {&argonv1.AppSpec{Everywhere: true}, Usage{CPUs: 6, StorageBytes: 41}},
+	} {
+		st := catalog.NewState()
+		for _, id := range []string{"S", "T", "U"} {
+			st.Servers.Put(id, &argonv1.Server{
+				Meta: &argonv1.Meta{Id: id}, Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapContainers},
+			})
+		}
+		tt.spec.Template = &argonv1.MachineSpec{Cpus: 1}
+		tt.spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", SizeBytes: 10}}
+		st.Apps.Put("A", &argonv1.App{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Spec: tt.spec})
+		st.Volumes.Put("V", &argonv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "data-1"}, SizeBytes: 10})
+		st.Machines.Put("M", &argonv1.Machine{
+			Meta:       &argonv1.Meta{Id: "M", Name: "a-1"},
+			Spec:       &argonv1.MachineSpec{Cpus: 4, Container: &argonv1.Container{WritableLayerBytes: 1}},
+			InstanceOf: &argonv1.InstanceOf{AppId: "A", Number: 1}, Assignment: &argonv1.Assignment{ServerId: "S"},
+			Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+		})
+		if got := UsageOf(st); got != tt.want {
+			t.Errorf("%s: got %+v, want %+v", name, got, tt.want)
+		}
+	}
+}
+
+// Usage must not grow when the agent or the controller carries out what admission has allowed.
+func TestUsageCoversCheckpointsInAdvance(t *testing.T) {
+	st := catalog.NewState()
+	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "m"}, Spec: &argonv1.MachineSpec{
+		VolumeIds: []string{"V"}, CheckpointInterval: durationpb.New(time.Hour), CheckpointsKept: 1,
+	}}
+	disk := &argonv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "v"}, SizeBytes: 10}
+	st.Machines.Put("M", m)
+	st.Volumes.Put("V", disk)
+	want := UsageOf(st)
+	for _, id := range []string{"kept", "next"} {
+		c := &argonv1.Checkpoint{
+			Meta: &argonv1.Meta{Id: id, Name: id}, MachineId: "M", MemoryVolumeId: id,
+			Purpose: argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED,
+			State:   argonv1.CheckpointState_CHECKPOINT_STATE_TAKING,
+		}
+		st.Checkpoints.Put(id, c)
+		st.Volumes.Put(id, &argonv1.Volume{Meta: c.GetMeta(), SizeBytes: workload.MemoryVolumeBytes(m)})
+		requested := UsageOf(st)
+		c.Snapshots, disk.Snapshots = map[string]uint32{"V": 1}, append(disk.Snapshots, &argonv1.Snapshot{})
+		if taken := UsageOf(st); requested != want || taken != want {
+			t.Errorf("checkpoint %s changes the usage from %+v to %+v, and then to %+v", id, want, requested, taken)
+		}
+	}
+}
+
+// Server S ran instance 3 before it was drained.
+func TestReturningServerReusesVolumes(t *testing.T) {
+	st, s := catalog.NewState(), &argonv1.Server{Meta: &argonv1.Meta{Id: "S"}, Roles: record.AllRoles()}
+	record.SetCapability(s, record.CapContainers, true)
+	app := &argonv1.App{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Spec: &argonv1.AppSpec{
+		Everywhere: true, Volumes: []*argonv1.AppVolume{{Name: "data-{instance}", SizeBytes: 10}},
+	}}
+	st.Servers.Put("S", s)
+	st.Apps.Put("A", app)
+	st.Volumes.Put("V", &argonv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "data-3"}, SizeBytes: 10})
+	for _, s.Drain = range []*argonv1.Drain{{}, nil} {
+		if got := UsageOf(st).StorageBytes; got != 10 {
+			t.Errorf("drained = %v: got %d bytes, want 10", s.GetDrain() != nil, got)
+		}
+	}
+	if got := appplan.Slots(st, app); len(got) != 1 || got[0].Number != 3 {
+		t.Errorf("got the slots %v, want instance 3", got)
+	}
+}

@@ -1,3 +1,0 @@
-// Package secretops implements the operations on secrets and the rotation of their encryption keys.
-// The encryption itself belongs in package secret.
-package secretops

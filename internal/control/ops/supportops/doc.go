@@ -1,3 +1,0 @@
-// Package supportops builds support bundles. It decides which files a bundle contains and where
-// they go. Each server produces and redacts its own diagnostics in package serverops.
-package supportops

@@ -1,5 +1,0 @@
-// Package volumeops implements the operations on volumes and snapshots, including import, export
-// and the guest file system freeze during a snapshot. Other operation packages use it to create and
-// remove volumes in their own transactions. Replication and storage formats belong under
-// internal/volume.
-package volumeops

@@ -1,0 +1,129 @@
+package backupjob
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/backup/repo"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
+	"github.com/argon-cluster/argon/internal/resource/backups"
+)
+
+const (
+	// A prune waits this long for running backups before it leaves the unused chunks to the next one.
+	manualPruneWait, scheduledPruneWait = 30 * time.Second, 6 * time.Hour
+	// inventoryGrace is how long scheduled prunes wait for the manifests that a new inventory may have missed.
+	inventoryGrace = 7 * 24 * time.Hour
+	// maxDamagedIDs bounds the size of a target's record.
+	maxDamagedIDs = 10_000
+)
+
+// verify checks the backups in the job's entries, or all backups.
+func (j *job) verify(ctx context.Context) (string, error) {
+	var ids []string
+	for _, e := range j.spec.GetEntries() {
+		ids = append(ids, e.GetBackupId())
+	}
+	result, err := j.repo.Verify(ctx, ids, func(done, total int64) { j.meter.set("verifying", done, total) })
+	if err != nil {
+		return "", j.targetError(err)
+	}
+	if result.RecordErr != nil {
+		j.warnf("later backups may inherit the damage, because it could not be recorded in the repository: %v", result.RecordErr)
+	}
+	damaged := slices.Sorted(maps.Keys(result.Damaged))
+	for _, id := range damaged {
+		j.warnf("backup %s: %v", id, result.Damaged[id])
+	}
+	err = j.updateTarget(ctx, func(t *argonv1.BackupTarget) {
+		if backups.ForgetDamage(t, ids...); len(ids) == 0 {
+			t.DamagedBackupIds = nil
+		}
+		t.DamagedBackupIds = append(t.DamagedBackupIds, damaged[max(0, len(damaged)-maxDamagedIDs):]...)
+	})
+	if len(damaged) > 0 {
+		err = fmt.Errorf("found damage in %d of %s: the next backup uploads the damaged chunks again if the source still has their data",
+			len(damaged), english.Plural(result.Backups, "backup", ""))
+	}
+	return english.Plural(result.Backups, "backup is", "backups are") + " intact", err
+}
+
+func (j *job) updateTarget(ctx context.Context, change func(*argonv1.BackupTarget)) error {
+	return j.retry(ctx, func(ctx context.Context) error { return backups.UpdateTarget(ctx, j.Env, j.target, change) })
+}
+
+// expired returns the IDs of the backups that the retention rules no longer keep. A backup job
+// considers only the backups of its subject.
+func (j *job) expired(ctx context.Context) ([]string, error) {
+	all, _, err := j.repo.List(ctx)
+	if err != nil {
+		return nil, j.targetError(err)
+	}
+	st, err := j.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(all, func(b *argonv1.Backup) bool {
+		own := b.GetSubject().GetKind() == j.spec.GetSubject().GetKind() && b.GetSubjectId() == j.spec.GetSubjectId()
+		return j.spec.GetType() == record.JobBackup && !own
+	})
+	if t := st.BackupTargets.Get(j.target.GetMeta().GetId()); backupplan.MayDelete(t) {
+		return backupplan.Expired(st, t, all, j.Now()), nil
+	}
+	return nil, nil
+}
+
+// applyRetention removes the expired backups of the job's subject.
+func (j *job) applyRetention(ctx context.Context) error {
+	ids, err := j.expired(ctx)
+	for _, id := range ids {
+		err = cmp.Or(err, j.repo.Remove(ctx, id))
+	}
+	if err != nil || len(ids) == 0 {
+		return err
+	}
+	return j.updateTarget(ctx, func(t *argonv1.BackupTarget) { backups.ForgetDamage(t, ids...) })
+}
+
+// prune removes all expired backups and deletes the unused chunks.
+func (j *job) prune(ctx context.Context) (string, error) {
+	expired, err := j.expired(ctx)
+	if err != nil {
+		return "", err
+	}
+	o := repo.PruneOptions{Remove: expired, DryRun: j.spec.GetDryRun(), Wait: manualPruneWait, Progress: j.meter.set}
+	if j.spec.GetStartedBy() == scheduler {
+		o.Wait, o.InventoryGrace = scheduledPruneWait, inventoryGrace
+	}
+	result, err := j.repo.Prune(ctx, o)
+	if err != nil {
+		return "", j.targetError(err)
+	}
+	count, freed := english.Plural(len(expired), "backup", ""), humanize.IBytes(uint64(result.FreedBytes))
+	if o.DryRun {
+		for _, id := range expired {
+			j.warnf("backup %s has expired", id)
+		}
+		return fmt.Sprintf("would remove %s and free up to %s", count, freed), nil
+	}
+	if result.NewInventory {
+		j.warnf("kept %s of unused chunks, because the repository's inventory is new: "+
+			"if all backups are listed, prune again to free them now", humanize.IBytes(uint64(result.DeferredBytes)))
+	} else if result.DeferredBytes > 0 {
+		j.warnf("a later prune will free up to %s, because a backup or a restore is running or was interrupted recently", humanize.IBytes(uint64(result.DeferredBytes)))
+	}
+	return fmt.Sprintf("removed %s and freed %s; the target holds %s", count, freed, humanize.IBytes(uint64(result.StoredBytes))),
+		j.updateTarget(ctx, func(t *argonv1.BackupTarget) {
+			backups.ForgetDamage(t, expired...)
+			t.StoredBytes = uint64(result.StoredBytes)
+		})
+}

@@ -1,0 +1,254 @@
+package backupjob
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/access"
+	"github.com/argon-cluster/argon/internal/resource/backups"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
+	"github.com/argon-cluster/argon/internal/resource/devicepools"
+	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/notifiers"
+	"github.com/argon-cluster/argon/internal/resource/reference"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
+)
+
+// restoreCluster creates the parts of a cluster's configuration that this cluster lacks. An object that
+// cannot be created causes only a warning, because it must not hold up a recovery.
+func (r *restorer) restoreCluster(ctx context.Context) error {
+	d := r.definition
+	err := cmp.Or(
+		restoreEach(ctx, r, catalog.KindProject, d.GetProjects(), r.restoreProject),
+		restoreEach(ctx, r, catalog.KindNetwork, d.GetNetworks(), r.restoreNetwork),
+		restoreEach(ctx, r, "firewall rule", d.GetFirewallRules(), r.restoreRule),
+		restoreEach(ctx, r, catalog.KindProject, d.GetProjects(), r.shareNetworks),
+		restoreEach(ctx, r, catalog.KindGroup, d.GetGroups(), r.restoreGroup),
+		restoreEach(ctx, r, catalog.KindUser, d.GetUsers(), r.restoreUser),
+		restoreEach(ctx, r, catalog.KindSecret, d.GetSecrets(), r.restoreSecret),
+		restoreEach(ctx, r, catalog.KindNotifier, d.GetNotifiers(), r.restoreNotifier),
+		restoreEach(ctx, r, catalog.KindDevicePool, d.GetDevicePools(), r.restoreDevicePool),
+		restoreEach(ctx, r, catalog.KindBackupPolicy, d.GetPolicies(), r.restorePolicy),
+		r.restoreSettings(ctx),
+	)
+	if err != nil {
+		return err
+	}
+	return r.update(ctx, r.markRestored)
+}
+
+// instanceTimeout is how long floating IPs wait for the controller to create the instances of restored apps.
+const instanceTimeout = 10 * time.Second
+
+// restoreFloatingIPs creates the missing floating IPs. Their workloads must have been restored.
+func (r *restorer) restoreFloatingIPs(ctx context.Context) error {
+	names, deadline := r.savedNames(), time.Now().Add(instanceTimeout)
+	restore := func(ctx context.Context, _ *catalog.State, saved *argonv1.FloatingIP) error {
+		req := &argonv1.CreateFloatingIPRequest{Name: saved.GetMeta().GetName(), Spec: proto.CloneOf(saved.GetSpec())}
+		reference.Rename(req, func(ref reference.Reference) string { return cmp.Or(names[ref.Name], ref.Name) })
+		return r.poll(ctx, func(*catalog.State) (bool, error) {
+			_, err := networks.FloatingIPs{Env: r.Env}.CreateFloatingIP(ctx, req)
+			if err != nil && reasonOf(err) != resource.ReasonExists && time.Now().Before(deadline) {
+				return false, nil
+			}
+			return true, err
+		})
+	}
+	return restoreEach(ctx, r, "floating IP", r.definition.GetFloatingIps(), restore)
+}
+
+// restoreEach calls restore for each record, in the record's project. It returns only transient errors.
+func restoreEach[R record.Named](ctx context.Context, r *restorer, kind string, records []R, restore func(context.Context, *catalog.State, R) error) error {
+	return eachWithState(ctx, r.Env, records, func(ctx context.Context, st *catalog.State, saved R) error {
+		project := saved.GetMeta().GetProject()
+		var err error
+		switch {
+		case saved.GetMeta() == nil, project == record.InternalProject:
+		case !r.isSavedProject(st, project):
+			r.notef("%v", otherProjectError(project))
+		default:
+			err = restore(resource.WithProject(ctx, project), st.In(project), saved)
+		}
+		if err == nil || isTransient(err) || ctx.Err() != nil {
+			return err
+		}
+		if reasonOf(err) != resource.ReasonExists && !errors.Is(err, catalog.ErrExists) {
+			r.notef("%s %s was not restored: %v", kind, record.QualifiedName(saved), err)
+		}
+		return nil
+	})
+}
+
+// addProject creates a project without a default network.
+func (j *job) addProject(ctx context.Context, p *argonv1.Project) error {
+	return j.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		return access.PlanCreateProject(st, txn, p)
+	})
+}
+
+// restoreProject keeps the project's ID, so that new backups are deduplicated against the old ones.
+func (r *restorer) restoreProject(ctx context.Context, _ *catalog.State, saved *argonv1.Project) error {
+	p := &argonv1.Project{Meta: &argonv1.Meta{Id: saved.GetMeta().GetId(), Name: saved.GetMeta().GetName()}, Spec: &argonv1.ProjectSpec{}}
+	proto.Merge(p.Spec, saved.GetSpec())
+	p.Spec.NetworkIds = nil
+	return r.addProject(ctx, p)
+}
+
+// shareNetworks gives a project that this job has created its access to bridged networks.
+func (r *restorer) shareNetworks(ctx context.Context, st *catalog.State, saved *argonv1.Project) (err error) {
+	spec := &argonv1.ProjectSpec{}
+	for _, id := range saved.GetSpec().GetNetworkIds() {
+		if n := r.savedNetwork(id); n != nil {
+			spec.NetworkIds = append(spec.NetworkIds, n.GetMeta().GetName())
+		}
+	}
+	if p := st.Projects.Get(saved.GetMeta().GetId()); len(spec.GetNetworkIds()) > 0 && r.createdDuringJob(p) {
+		_, err = access.Service{Env: r.Env}.SetProject(ctx, &argonv1.SetProjectRequest{Name: p.GetMeta().GetName(), Spec: spec})
+	}
+	return err
+}
+
+// restoreNetwork creates a network. It replaces the default network of a cluster that has no workloads,
+// because that network was created automatically, with other subnets.
+func (r *restorer) restoreNetwork(ctx context.Context, st *catalog.State, saved *argonv1.Network) error {
+	name := saved.GetMeta().GetName()
+	if n := catalog.Named(&st.Networks, name); n != nil {
+		if name != record.DefaultNetwork || st.Machines.Len()+st.Apps.Len() > 0 || proto.Equal(n.GetSpec(), saved.GetSpec()) {
+			return nil
+		}
+		if _, err := (networks.Service{Env: r.Env}).RemoveNetwork(ctx, &argonv1.RemoveNetworkRequest{Name: name}); err != nil {
+			return err
+		}
+	}
+	return r.newNetwork(ctx, saved)
+}
+
+// isSavedProject reports whether the project with the given key is the one in the backup. A project that
+// only has its name may belong to another tenant (invariant A3).
+func (r *restorer) isSavedProject(st *catalog.State, key string) bool {
+	id := st.ProjectByKey(key).GetMeta().GetId()
+	return key == "" || slices.ContainsFunc(r.definition.GetProjects(), func(p *argonv1.Project) bool { return p.GetMeta().GetId() == id })
+}
+
+func otherProjectError(name string) error {
+	return fmt.Errorf("project %s is not the project in the backup, so nothing is restored into it: remove it, or restore its backups individually", name)
+}
+
+// ownRoles drops the roles in projects that are not the saved ones.
+func (r *restorer) ownRoles(st *catalog.State, roles []*argonv1.RoleBinding) []*argonv1.RoleBinding {
+	return slices.DeleteFunc(slices.Clone(roles), func(b *argonv1.RoleBinding) bool { return !r.isSavedProject(st, record.ProjectKey(b.GetProject())) })
+}
+
+func (r *restorer) restoreGroup(ctx context.Context, st *catalog.State, saved *argonv1.Group) error {
+	spec := cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.GroupSpec{})
+	spec.Roles = r.ownRoles(st, spec.GetRoles())
+	_, err := access.Service{Env: r.Env}.CreateGroup(ctx, &argonv1.CreateGroupRequest{Name: saved.GetMeta().GetName(), Spec: spec})
+	return err
+}
+
+// restoreUser creates a user with the saved password and second factor. The account is disabled,
+// because it may have been removed on purpose, or may be how the cluster was compromised.
+func (r *restorer) restoreUser(ctx context.Context, st *catalog.State, saved *argonv1.User) error {
+	name, u := saved.GetMeta().GetName(), proto.CloneOf(saved)
+	if catalog.Named(&st.Users, name) != nil || u.GetSpec() == nil {
+		return nil
+	}
+	u.Meta, u.Spec.Roles, u.Spec.Disabled = &argonv1.Meta{Id: catalog.NewID(), Name: name}, r.ownRoles(st, u.GetSpec().GetRoles()), true
+	r.notef("restored users are disabled: review and enable them")
+	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		if err := access.PlanCreateUser(st, txn, u); err != nil || !u.GetTotpEnabled() {
+			return err
+		}
+		value := r.internalSecret(access.TOTPSecretName(saved))
+		if value == "" {
+			return errors.New("the backup lacks the user's second factor")
+		}
+		return secrets.PutInternal(ctx, r.Secrets, st, txn, access.TOTPSecretName(u), []byte(value), r.Now())
+	})
+}
+
+func (r *restorer) internalSecret(name string) string {
+	for _, s := range r.definition.GetSecrets() {
+		if s.GetMeta().GetProject() == record.InternalProject && s.GetMeta().GetName() == name {
+			return string(s.GetValue())
+		}
+	}
+	return ""
+}
+
+func (r *restorer) restoreSecret(ctx context.Context, st *catalog.State, saved *argonv1.BackupSecret) error {
+	name := saved.GetMeta().GetName()
+	if err := resource.CheckName(catalog.KindSecret, name); err != nil || catalog.Named(&st.Secrets, name) != nil {
+		return err
+	}
+	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		s := &argonv1.Secret{Meta: st.NewMeta(name), Registry: saved.GetRegistry()}
+		err := cmp.Or(resource.SetLabels(catalog.KindSecret, s.GetMeta(), saved.GetMeta().GetLabels(), nil), r.Secrets.Add(ctx, st.Cluster.GetSecretKeyId(), s, saved.GetValue(), r.Now()))
+		txn.SealedBy(ctx, st.Cluster.GetSecretKeyId()).Create(s)
+		return err
+	})
+}
+
+func (r *restorer) restoreNotifier(ctx context.Context, _ *catalog.State, saved *argonv1.Notifier) error {
+	spec := proto.CloneOf(saved.GetSpec())
+	if url := r.internalSecret(notifiers.URLSecretName(saved)); url != "" {
+		spec.WebhookUrl = url
+	}
+	_, err := notifiers.Service{Env: r.Env}.CreateNotifier(ctx, &argonv1.CreateNotifierRequest{
+		Name: saved.GetMeta().GetName(), Spec: spec, Secret: new(r.internalSecret(notifiers.SecretName(saved))),
+	})
+	return err
+}
+
+// restoreDevicePool drops the grants to projects that are not the saved ones.
+func (r *restorer) restoreDevicePool(ctx context.Context, st *catalog.State, saved *argonv1.DevicePool) error {
+	spec := cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.DevicePoolSpec{})
+	spec.Projects = slices.DeleteFunc(spec.Projects, func(name string) bool {
+		return !r.isSavedProject(st, record.ProjectKey(name))
+	})
+	req := &argonv1.CreateDevicePoolRequest{Name: saved.GetMeta().GetName(), Spec: spec}
+	_, err := devicepools.Service{Env: r.Env}.CreateDevicePool(ctx, req)
+	return err
+}
+
+// restorePolicy creates a paused policy, so that a half-recovered cluster makes no backups.
+func (r *restorer) restorePolicy(ctx context.Context, _ *catalog.State, saved *argonv1.BackupPolicy) error {
+	name, spec := saved.GetMeta().GetName(), cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.BackupPolicySpec{})
+	if spec.Paused = true; name == r.backup.GetPolicy() { // The target may have another name here.
+		spec.Target = r.spec.GetTarget()
+	}
+	_, err := backups.Policies{Env: r.Env}.CreateBackupPolicy(ctx, &argonv1.CreateBackupPolicyRequest{Name: name, Spec: spec})
+	if err == nil {
+		r.notef("backup policy %s is paused: check the settings of its target, and resume it once the recovery is complete", name)
+	}
+	return err
+}
+
+// restoreSettings copies the settings that do not depend on the site to a cluster without workloads.
+func (r *restorer) restoreSettings(ctx context.Context) error {
+	if st := r.View.State(); st.Machines.Len()+st.Apps.Len() > 0 {
+		return nil
+	}
+	s := r.definition.GetSettings()
+	_, err := clusters.Service{Env: r.Env}.SetCluster(ctx, &argonv1.SetClusterRequest{Settings: &argonv1.Settings{
+		ReplicaGrace: s.GetReplicaGrace(), VoterGrace: s.GetVoterGrace(), ScrubInterval: s.GetScrubInterval(), ScrubOff: s.GetScrubOff(),
+		CpuOvercommit: s.GetCpuOvercommit(), MemoryOvercommitPercent: s.GetMemoryOvercommitPercent(),
+		MaxUnpackedImageBytes: s.GetMaxUnpackedImageBytes(), ImportAllow: s.GetImportAllow(),
+		Balance: s.GetBalance(), BalanceHours: s.GetBalanceHours(), BalanceBytesPerSecond: s.GetBalanceBytesPerSecond(), BalanceLinkMoves: s.GetBalanceLinkMoves(),
+	}})
+	if err != nil && !isTransient(err) {
+		r.notef("the settings were not restored: %v", err)
+		return nil
+	}
+	return err
+}

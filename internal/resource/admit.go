@@ -1,0 +1,233 @@
+package resource
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
+)
+
+// This file checks each transaction of an API call against the rules of its project. The checks
+// look at the resulting records and not at the request, so they cover every operation that can
+// produce such a record: create, set, clone, import, roll back and apply.
+
+// restrict marks a machine or an app that is created by a caller who is not a cluster admin.
+func restrict(r catalog.Record) {
+	switch r := r.(type) {
+	case *argonv1.Machine:
+		r.Restricted = true
+	case *argonv1.App:
+		r.Restricted = true
+	}
+}
+
+// recordGrants updates the required grants of a machine or an app whose spec changes.
+func recordGrants(st *catalog.State, r catalog.Record, admin bool) {
+	switch r := r.(type) {
+	case *argonv1.Machine:
+		if old := st.Machines.Get(r.GetMeta().GetId()); !proto.Equal(old.GetSpec(), r.GetSpec()) {
+			r.RequiredGrants = tenancy.RequiredGrants(st, old, r, admin)
+		}
+	case *argonv1.App:
+		if old := st.Apps.Get(r.GetMeta().GetId()); !proto.Equal(old.GetSpec(), r.GetSpec()) {
+			r.RequiredGrants = tenancy.RequiredGrants(st, old, r, admin)
+		}
+	}
+}
+
+// admit returns an error if a transaction crosses a project boundary, uses host access that was not
+// granted, or exceeds the quota. Cluster admins need no grant.
+func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
+	next, writes := txn.Preview(st)
+	writes = slices.DeleteFunc(writes, func(w catalog.Write) bool {
+		return !catalog.OwnedByProjects(w.Kind) || !w.Deleted && proto.Equal(w.Old, w.New)
+	})
+	if len(writes) == 0 {
+		return nil
+	}
+	project := st.ProjectByKey(st.Project())
+	if project == nil {
+		return NotFound(catalog.KindProject, st.Project())
+	}
+	for _, w := range writes {
+		if err := checkReferences(next, w); err != nil {
+			return err
+		}
+		if err := admitDevices(st, txn, project, w, admin); err != nil {
+			return err
+		}
+		if !admin {
+			if err := checkHostAccess(st, project, w); err != nil {
+				return err
+			}
+			if err := tenancy.CheckRecordSize(w); err != nil {
+				return Invalidf("%s: %w", Object{w.Kind, w.New.(record.Named).GetMeta().GetName()}, err)
+			}
+		}
+	}
+	if !admin {
+		if n := tenancy.PublishedPorts(next); n > tenancy.MaxPublishedPorts && n > tenancy.PublishedPorts(st) {
+			return Errorf(ReasonTooMany, "project %s: only a cluster admin may publish more than %d ports", project.GetMeta().GetName(), tenancy.MaxPublishedPorts)
+		}
+		if size := tenancy.DefinitionBytes(next); size > tenancy.MaxDefinitionBytes && size > tenancy.DefinitionBytes(st) {
+			return Errorf(ReasonTooMany, "project %s: the definitions of its objects would take %s (limit %s)",
+				project.GetMeta().GetName(), humanize.IBytes(size), humanize.IBytes(tenancy.MaxDefinitionBytes))
+		}
+	}
+	if quota := project.GetSpec().GetQuota(); quota != nil {
+		grows, err := tenancy.CheckQuota(quota, tenancy.UsageOf(st), tenancy.UsageOf(next))
+		if err != nil {
+			return quotaError(project, err)
+		}
+		if grows {
+			txn.Touch(project) // Two transactions must not both use the same remainder of the quota.
+		}
+	}
+	if isStored(project) {
+		txn.Require(project) // A grant may be withdrawn, or a quota set, before the commit.
+	}
+	return nil
+}
+
+// isStored reports whether a project has a record. The default project has none until it is changed.
+func isStored(project *argonv1.Project) bool { return project.GetMeta().GetRevision() != 0 }
+
+// AdmitAutomatic checks a transaction in which the controller changes the spec of app. No cluster admin
+// has approved the change, so the app may keep its current privileges but gains only what a project
+// member could request.
+func AdmitAutomatic(st *catalog.State, txn *catalog.Txn, app *argonv1.App) error {
+	old, is := st.Apps.Get(app.GetMeta().GetId()), Object{catalog.KindApp, app.GetMeta().GetName()}
+	project := st.ProjectByKey(st.Project())
+	if isStored(project) {
+		txn.Touch(project) // The controller commits only the transaction's writes, not its other conditions.
+	}
+	if tenancy.Reserved(st, old) == "" {
+		return admit(st, txn, false)
+	}
+	had, has := tenancy.SpecOf(old).GetContainer(), tenancy.SpecOf(app).GetContainer()
+	if has.GetBus() && !had.GetBus() || !containsAll(had.GetDevices(), has.GetDevices()) {
+		return Errorf(ReasonNotAllowed, "%s: only a cluster admin may manage %s", is, tenancy.Reserved(st, app))
+	}
+	if err := checkGrants(st, project, is, catalog.Write{Old: old, New: app}); err != nil {
+		return err
+	}
+	return admit(st, txn, true)
+}
+
+func containsAll[M proto.Message](list, wanted []M) bool {
+	for _, w := range wanted {
+		if !slices.ContainsFunc(list, func(m M) bool { return proto.Equal(m, w) }) {
+			return false
+		}
+	}
+	return true
+}
+
+func quotaError(project *argonv1.Project, err error) error {
+	if err == nil {
+		return nil
+	}
+	name := project.GetMeta().GetName()
+	return Errorf(ReasonQuotaExceeded, "%s: %w", Object{catalog.KindProject, name}, err).Suggest(Remedy(ActionShow, catalog.KindProject, name))
+}
+
+// CheckStorageQuota returns an error if the selected project cannot store size more bytes. It lets
+// an import fail before the data is transferred.
+func CheckStorageQuota(st *catalog.State, size uint64) error {
+	project := st.ProjectByKey(st.Project())
+	if project.GetSpec().GetQuota() == nil {
+		return nil
+	}
+	used := tenancy.UsageOf(st)
+	_, err := tenancy.CheckQuota(project.GetSpec().GetQuota(), used, tenancy.Usage{StorageBytes: used.StorageBytes + size})
+	return quotaError(project, err)
+}
+
+// checkReferences rejects a workload that refers to another project's objects (invariant A3).
+// Operations resolve references within the project, so this is a second line of defense.
+func checkReferences(next *catalog.State, w catalog.Write) error {
+	r, spec := w.New.(record.Named), tenancy.SpecOf(w.New)
+	if created := !w.Old.ProtoReflect().IsValid(); created && !next.Owns(r) && r.GetMeta().GetProject() != record.InternalProject {
+		return fmt.Errorf("create %s %s: the record is not in the project of the call", w.Kind, r.GetMeta().GetName())
+	}
+	if w.Deleted || proto.Equal(spec, tenancy.SpecOf(w.Old)) {
+		return nil
+	}
+	next = next.InProjectOf(r)
+	for _, nic := range spec.GetNetworks() {
+		if id := nic.GetNetworkId(); next.Networks.Has(id) && tenancy.Network(next, id) == nil {
+			return NotFound(catalog.KindNetwork, id)
+		}
+	}
+	for _, id := range spec.GetVolumeIds() {
+		if v := next.Volumes.Get(id); v != nil && !next.Owns(v) {
+			return NotFound(catalog.KindVolume, id)
+		}
+	}
+	if i := next.Images.Get(spec.GetContainer().GetImageId()); i != nil && !next.Owns(i) {
+		return NotFound(catalog.KindImage, i.GetMeta().GetId())
+	}
+	return nil
+}
+
+func errNotGranted(is Object, need tenancy.Need, project *argonv1.Project) error {
+	name := project.GetMeta().GetName()
+	return Errorf(ReasonNotAllowed, "%s needs %s, which is not allowed in project %s", is, need.What, name).
+		Suggest(RemedyWith(ActionAllowHostAccess, catalog.KindProject, name, record.FormatEnum(need.Feature)))
+}
+
+// admitDevices rejects new devices from pools that do not exist or are not granted to the project.
+// A machine keeps the devices that a cluster admin gave it.
+func admitDevices(st *catalog.State, txn *catalog.Txn, project *argonv1.Project, w catalog.Write, admin bool) error {
+	had := slices.Clone(tenancy.SpecOf(w.Old).GetDevicePools())
+	for _, name := range tenancy.SpecOf(w.New).GetDevicePools() {
+		if i := slices.Index(had, name); i >= 0 {
+			had = slices.Delete(had, i, i+1)
+			continue
+		}
+		pool := placement.DevicePool(st, name)
+		switch {
+		case !admin && !slices.Contains(pool.GetSpec().GetProjects(), project.GetMeta().GetName()):
+			return Errorf(ReasonNotAllowed, "a cluster admin has not granted device pool %.64q to project %s", name, project.GetMeta().GetName())
+		case pool == nil:
+			return NotFound(catalog.KindDevicePool, name)
+		}
+		txn.Touch(proto.CloneOf(pool)) // This conflicts with a concurrent removal of the pool or the grant.
+	}
+	return nil
+}
+
+// checkHostAccess rejects new uses of host features that the project lacks. A workload keeps the
+// features that a cluster admin gave it.
+func checkHostAccess(st *catalog.State, project *argonv1.Project, w catalog.Write) error {
+	is := Object{w.Kind, w.New.(record.Named).GetMeta().GetName()}
+	if what := cmp.Or(tenancy.Reserved(st, w.Old), tenancy.Reserved(st, w.New)); what != "" {
+		return Errorf(ReasonNotAllowed, "%s: only a cluster admin may manage %s", is, what)
+	}
+	return checkGrants(st, project, is, w)
+}
+
+// checkGrants rejects a write that adds the use of a host feature for which the project has no grant, or that starts
+// a machine whose grant has been withdrawn.
+func checkGrants(st *catalog.State, project *argonv1.Project, is Object, w catalog.Write) error {
+	had := tenancy.NeedsOf(st, w.Old)
+	var required []argonv1.HostAccess
+	if m, ok := w.New.(*argonv1.Machine); ok && record.ToRun(m) && !record.ToRun(w.Old.(*argonv1.Machine)) {
+		required = m.GetRequiredGrants()
+	}
+	for _, need := range tenancy.NeedsOf(st, w.New) {
+		needsGrant := !slices.Contains(had, need) || slices.Contains(required, need.Feature)
+		if needsGrant && !record.HasHostAccess(project, need.Feature) {
+			return errNotGranted(is, need, project)
+		}
+	}
+	return nil
+}

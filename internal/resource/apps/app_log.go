@@ -1,0 +1,237 @@
+package apps
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/host/logfile"
+	"github.com/argon-cluster/argon/internal/host/panics"
+)
+
+// ReadAppLog streams the output of an app's instances in chronological order. Each log is stored on
+// the server where the instance runs or last ran.
+func (s Service) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest, stream resource.Sender[argonv1.ReadAppLogResponse]) error {
+	copies, err := s.logSources(ctx, req)
+	if err != nil {
+		return err
+	}
+	if resource.IsForwarded(ctx) {
+		for _, m := range copies {
+			if err := readLocalInstanceLog(ctx, s.Env, m, req, stream.Send); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	if req.GetFollow() {
+		if req.GetBookmark() {
+			if err := stream.Send(&argonv1.ReadAppLogResponse{}); err != nil {
+				return err
+			}
+		}
+		return followInstances(ctx, s.Env, req, copies, stream.Send)
+	}
+	all := &logMerger{}
+	var reading sync.WaitGroup
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	for _, m := range copies {
+		reading.Go(func() {
+			err := panics.Catch(func() error {
+				return readInstanceLog(ctx, s.Env, m, logServerID(m), instanceLogRequest(req, m), all.add)
+			})
+			if missing := logUnavailableError(""); errors.As(err, &missing) {
+				err = all.add(missing.response(m))
+			}
+			if err != nil {
+				cancel(err)
+			}
+		})
+	}
+	reading.Wait()
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+	return all.sendSorted(stream.Send)
+}
+
+// logSources returns the instances whose logs a request selects. They include the instance that made an
+// update fail, even if a rollback has moved or removed that instance.
+func (s Service) logSources(ctx context.Context, req *argonv1.ReadAppLogRequest) ([]*argonv1.Machine, error) {
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	instances, err := findInstances(st, req.GetName(), req.GetInstance())
+	failed := catalog.Named(&st.Apps, req.GetName()).GetFailedUpdate()
+	number, serverID := failed.GetInstance(), failed.GetServerId()
+	// Servers request logs from each other by instance number, so a current instance takes precedence.
+	current := func(m *argonv1.Machine) bool {
+		return m.GetInstanceOf().GetNumber() == number && logServerID(m) == serverID
+	}
+	if serverID == "" || cmp.Or(req.GetInstance(), number) != number || slices.ContainsFunc(instances, current) {
+		return instances, err
+	}
+	former := &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: failed.GetInstanceId()}, InstanceOf: &argonv1.InstanceOf{Number: number},
+		Assignment: &argonv1.Assignment{LastServerId: serverID},
+	}
+	switch {
+	case !resource.IsForwarded(ctx):
+		return append(instances, former), nil
+	case serverID == s.Env.ServerID:
+		return []*argonv1.Machine{former}, nil
+	}
+	return instances, err
+}
+
+// lookupInstances returns an app's instances, or only the one with the given number if it is not
+// zero.
+func lookupInstances(ctx context.Context, env *resource.Env, app string, number uint32) ([]*argonv1.Machine, error) {
+	st, err := env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return findInstances(st, app, number)
+}
+
+func findInstances(st *catalog.State, app string, number uint32) ([]*argonv1.Machine, error) {
+	var copies []*argonv1.Machine
+	if g, ok := resource.ByName(&st.Apps, app); ok {
+		copies = slices.Collect(st.InstancesOf(g.GetMeta().GetId()))
+	} else {
+		for m := range st.Machines.InProject() {
+			if m.GetInstanceOf().GetApp() == app { // this server's view may lack the app and hold only its local instances
+				copies = append(copies, m)
+			}
+		}
+		if len(copies) == 0 {
+			return nil, resource.NotFound("app", app)
+		}
+	}
+	if number != 0 {
+		copies = slices.DeleteFunc(copies, func(m *argonv1.Machine) bool { return m.GetInstanceOf().GetNumber() != number })
+		if len(copies) == 0 {
+			return nil, resource.Errorf(resource.ReasonNotFound, "%s has no instance %d", resource.Object{Kind: "app", Name: app}, number).
+				Suggest(resource.Remedy(resource.ActionShow, "app", app))
+		}
+	}
+	return copies, nil
+}
+
+// instanceLogRequest returns the request for one instance's log. If req has a start time for that
+// instance in InstanceSince, the log is read from that time.
+func instanceLogRequest(req *argonv1.ReadAppLogRequest, m *argonv1.Machine) *argonv1.ReadAppLogRequest {
+	one := proto.CloneOf(req)
+	if since := one.GetInstanceSince()[m.GetInstanceOf().GetNumber()]; since != nil {
+		one.Since = since
+	}
+	one.InstanceSince, one.Bookmark = nil, false
+	return one
+}
+
+// logServerID returns the server that has the most recent part of an instance's log, or "" if the
+// instance has never run.
+func logServerID(m *argonv1.Machine) string {
+	return cmp.Or(m.GetAssignment().GetServerId(), m.GetAssignment().GetLastServerId())
+}
+
+// logUnavailableError explains why a log cannot be read at the moment.
+type logUnavailableError string
+
+func (n logUnavailableError) Error() string { return string(n) }
+
+func (n logUnavailableError) response(m *argonv1.Machine) *argonv1.ReadAppLogResponse {
+	return &argonv1.ReadAppLogResponse{Instance: m.GetInstanceOf().GetNumber(), Missing: string(n)}
+}
+
+// readInstanceLog reads an instance's log from the server with the given ID. It returns a
+// logUnavailableError if that server cannot provide the log.
+func readInstanceLog(ctx context.Context, env *resource.Env, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
+	st := env.View.State()
+	switch {
+	case at == "":
+		return nil
+	case at == env.ServerID:
+		return readLocalInstanceLog(ctx, env, m, req, send)
+	case st.Servers.Get(at) == nil:
+		return logUnavailableError("its server was removed along with the log file")
+	case !placement.Alive(st, at):
+		return logUnavailableError(fmt.Sprintf("its server %s is down", resource.ServerName(st, at)))
+	}
+	there, err := env.Peers.Apps(at)
+	if err != nil {
+		return err
+	}
+	one := proto.CloneOf(req)
+	one.Instance = m.GetInstanceOf().GetNumber()
+	stream, err := there.ReadAppLog(ctx, one)
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	for stream.Receive() {
+		if err := send(stream.Msg()); err != nil {
+			return err
+		}
+	}
+	if err := stream.Err(); err != nil && ctx.Err() == nil {
+		return logUnavailableError(fmt.Sprintf("server %s is not responding: %v", resource.ServerName(st, at), err))
+	}
+	return nil
+}
+
+func readLocalInstanceLog(ctx context.Context, env *resource.Env, m *argonv1.Machine, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
+	q := logfile.Query{Lines: int(req.GetLines()), Follow: req.GetFollow()}
+	if req.GetSince() != nil {
+		q.Since = req.GetSince().AsTime()
+	}
+	err := env.Instances.ReadLog(ctx, m.GetMeta().GetId(), q, func(l container.Line) error {
+		return send(&argonv1.ReadAppLogResponse{
+			Instance: m.GetInstanceOf().GetNumber(), Time: timestamppb.New(l.Time), Line: []byte(l.Text), ErrorStream: l.Stream != container.Stdout,
+		})
+	})
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// logMerger collects the log lines of several instances. It is safe for concurrent use.
+type logMerger struct {
+	mu    sync.Mutex
+	lines []*argonv1.ReadAppLogResponse
+}
+
+func (p *logMerger) add(l *argonv1.ReadAppLogResponse) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lines = append(p.lines, proto.CloneOf(l))
+	return nil
+}
+
+// sendSorted sends the collected lines in chronological order.
+func (p *logMerger) sendSorted(send func(*argonv1.ReadAppLogResponse) error) error {
+	slices.SortStableFunc(p.lines, func(a, b *argonv1.ReadAppLogResponse) int {
+		return a.GetTime().AsTime().Compare(b.GetTime().AsTime())
+	})
+	for _, l := range p.lines {
+		if err := send(l); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,114 @@
+package resource
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
+)
+
+// CallMachineServer forwards a call to the server that the machine is assigned to.
+func (env *Env) CallMachineServer(ctx context.Context, m *argonv1.Machine, call func(context.Context, MachinePeer) error) error {
+	machines, err := env.Peers.Machines(m.GetAssignment().GetServerId())
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	return call(ctx, machines)
+}
+
+// CopyResponses relays a peer's responses until the stream ends.
+func CopyResponses[M any](there PeerResponses[M], err error, send func(*M) error) error {
+	if err != nil {
+		return err
+	}
+	defer there.Close()
+	for there.Receive() {
+		if err := send(there.Msg()); err != nil {
+			return err
+		}
+	}
+	return there.Err()
+}
+
+// HasNoAgent reports whether err means that no guest agent was reachable. In that case, no request
+// was sent to the guest.
+func HasNoAgent(err error) bool {
+	return errors.Is(err, hypervisor.ErrNoAgent) || errors.Is(err, fs.ErrNotExist)
+}
+
+// RemoteServer returns the record of the named server. It returns nil if the name is empty or is
+// the local server's name. It returns an error if the call was forwarded and has reached the wrong
+// server.
+func (env *Env) RemoteServer(ctx context.Context, name string) (*argonv1.Server, error) {
+	if name == "" {
+		return nil, nil
+	}
+	// Use the cached state, because this must also work when the cluster is unhealthy.
+	there, ok := ByName(&env.View.State().Servers, name)
+	switch {
+	case !ok:
+		return nil, NotFound("server", name)
+	case there.GetMeta().GetId() == env.ServerID:
+		return nil, nil
+	case IsForwarded(ctx):
+		return nil, Errorf(ReasonUnsuitable, "call for %s was forwarded to the wrong server: try again", Object{"server", name})
+	}
+	return there, nil
+}
+
+// ProxyStream forwards a bidirectional stream to another server.
+func ProxyStream[Req, Res any](
+	ctx context.Context, stream Stream[Req, Res], first *Req, call func(context.Context) (PeerStream[Req, Res], error),
+) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	there, err := call(ctx)
+	if err != nil {
+		return err
+	}
+	if err := there.Send(first); err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	go func() {
+		for {
+			m, err := stream.Receive()
+			if err != nil {
+				_ = there.CloseRequest()
+				return
+			}
+			if there.Send(m) != nil {
+				return // The Receive loop below returns the cause.
+			}
+		}
+	}()
+	defer there.CloseResponse()
+	for {
+		m, err := there.Receive()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := stream.Send(m); err != nil {
+			return err
+		}
+	}
+}
+
+// GuestError returns the error for a failure to access a guest on this server. The argument named
+// "what" describes the part of the guest that was accessed.
+func (env *Env) GuestError(m *argonv1.Machine, what string, err error) error {
+	name := m.GetMeta().GetName()
+	if errors.Is(err, fs.ErrNotExist) {
+		return Errorf(ReasonNotRunning, "%s is not running on server %s yet: %s", Object{"machine", name}, ServerName(env.View.State(), m.GetAssignment().GetServerId()), m.GetStatus().GetReason())
+	}
+	return fmt.Errorf("%s of %s %s: %w", what, record.Noun(m), name, err)
+}

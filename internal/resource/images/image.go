@@ -1,0 +1,330 @@
+package images
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/fetch"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
+)
+
+var SHA256Pattern = regexp.MustCompile(`^[0-9a-fA-F]{64}$`)
+
+// Service implements the operations on images.
+type Service struct {
+	Env *resource.Env
+	// PendingLogins holds logins that are about to be stored, by host. Resolve tries them first, so
+	// that a plan can both replace a password and detect a new image.
+	PendingLogins map[string]image.Login
+}
+
+type importStream = resource.Stream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]
+
+// ImportImage stores an image on this server and records it in the catalog. It is replicated to
+// other servers in the background. If the caller disconnects before the image is recorded, nothing
+// is left behind.
+func (s Service) ImportImage(ctx context.Context, stream importStream) error {
+	header, err := receiveHeader(stream)
+	if err != nil {
+		return err
+	}
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	if st.Servers.Get(s.Env.ServerID).GetWitness() {
+		return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and stores no images: import on another server", resource.Object{Kind: "server", Name: resource.ServerName(st, s.Env.ServerID)})
+	}
+	if _, ok := resource.ByName(&st.Images, header.GetName()); ok && !header.GetAutomatic() {
+		return resource.AlreadyExists("image", header.GetName())
+	}
+	if err := resource.CheckStorageQuota(st, max(header.GetSizeBytes(), 1)); err != nil {
+		return err
+	}
+	end, err := s.Env.BeginImport(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	req := image.Request{
+		URL: header.GetUrl(), Format: image.Format(header.GetFormat()),
+		SHA256: header.GetSha256(), Size: int64(header.GetSizeBytes()), Name: header.GetName(),
+		Architectures: record.ComputeArchitectures(st.Servers.Values()),
+	}
+	if a := header.GetArchitecture(); a != argonv1.Architecture_ARCHITECTURE_UNSPECIFIED {
+		req.Architectures = []argonv1.Architecture{a}
+	}
+	if name, ok := strings.CutPrefix(req.URL, image.ClusterScheme); ok {
+		file, err := openApp(ctx, s.Env, st, name)
+		if err != nil {
+			return err
+		}
+		defer file.Close()
+		req.URL, req.Data = "", file
+	} else if req.URL == "" {
+		req.Data = &resource.UploadReader[argonv1.ImportImageRequest_Header, *argonv1.ImportImageRequest]{Receive: stream.Receive}
+	}
+	if req.Login, err = s.loginForURL(ctx, st, req.URL); err != nil {
+		return err
+	}
+	id := catalog.NewID()
+	staged, err := s.Env.Images.Import(ctx, id, req, resource.ThrottleProgress(func(g image.Progress) error {
+		return stream.Send(&argonv1.ImportImageResponse{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)})
+	}))
+	if err != nil {
+		return fmt.Errorf("import image %s: %w", header.GetName(), err)
+	}
+	if err := declareArchitecture(staged, header); err != nil {
+		return errors.Join(err, staged.Discard())
+	}
+	if err := RecordImage(ctx, s.Env, id, header, staged); err != nil {
+		return err
+	}
+	if st, err = s.Env.CurrentState(ctx); err != nil {
+		return err
+	}
+	record := st.Images.Get(id)
+	if record == nil {
+		return resource.NotFound("image", header.GetName()) // removed concurrently
+	}
+	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "image", id, record.GetMeta().GetName(), "image-imported", "imported from "+record.GetSource())
+	return stream.Send(&argonv1.ImportImageResponse{
+		Phase: "done", DoneBytes: record.GetSizeBytes(), TotalBytes: record.GetSizeBytes(), Image: record,
+	})
+}
+
+// declareArchitecture applies the architecture in an import's header, unless the image contradicts it.
+func declareArchitecture(staged *image.Staged, header *argonv1.ImportImageRequest_Header) error {
+	switch a := header.GetArchitecture(); {
+	case a == argonv1.Architecture_ARCHITECTURE_UNSPECIFIED:
+	case len(staged.Architectures) > 0 && !slices.Contains(staged.Architectures, a):
+		return resource.Invalidf("image %s is for %s, not %s", header.GetName(), record.FormatArchitectures(staged.Architectures), record.FormatEnum(a))
+	default:
+		staged.Architectures = []argonv1.Architecture{a}
+	}
+	return nil
+}
+
+func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, error) {
+	first, err := stream.Receive()
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	header := first.GetHeader()
+	if header == nil {
+		return nil, resource.Invalidf("import stream must start with the image header")
+	}
+	if err := resource.CheckName("image", header.GetName()); err != nil {
+		return nil, err
+	}
+	if header.GetSha256() != "" && !SHA256Pattern.MatchString(header.GetSha256()) {
+		return nil, resource.Invalidf("image %s: invalid SHA-256 checksum %q (want 64 hexadecimal digits)", header.GetName(), header.GetSha256())
+	}
+	if !resource.IsKnownEnum(header.GetArchitecture()) {
+		return nil, resource.Invalidf("image %s: invalid architecture %d", header.GetName(), header.GetArchitecture())
+	}
+	if f := image.Format(header.GetFormat()); header.GetAutomatic() && f != image.App && f != image.AppDisk {
+		return nil, resource.Invalidf("image %s: only app images can be garbage-collected automatically", header.GetName())
+	}
+	if header.GetSizeBytes() > image.MaxSize {
+		return nil, resource.Invalidf("image %s: size of %d bytes is too large", header.GetName(), header.GetSizeBytes())
+	}
+	return header, nil
+}
+
+// RecordImage creates the catalog record for an image whose data has been staged on this server. If
+// that fails, it discards the staged data.
+//
+// If the outcome of the commit is unknown, RecordImage keeps the data, because a record without
+// data would be worse than data without a record. The agent deletes such orphaned data at startup.
+func RecordImage(ctx context.Context, env *resource.Env, id string, header *argonv1.ImportImageRequest_Header, staged *image.Staged) error {
+	if err := ctx.Err(); err != nil {
+		return errors.Join(err, staged.Discard())
+	}
+	ctx = context.WithoutCancel(ctx) // too late for the caller to cancel
+	tried := false
+	err := env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		tried = false
+		name := catalog.FreeName(&st.Images, st.Project(), header.GetName())
+		if name != header.GetName() && !header.GetAutomatic() {
+			return resource.AlreadyExists("image", header.GetName())
+		}
+		i := &argonv1.Image{
+			Meta:          &argonv1.Meta{Id: id, Project: st.Project(), Name: name},
+			SizeBytes:     uint64(staged.Size),
+			Sha256:        staged.SHA256,
+			SourceFormat:  string(staged.Format),
+			Source:        fetch.Redact(cmp.Or(header.GetSource(), header.GetUrl())),
+			Copies:        []*argonv1.ImageCopy{{ServerId: env.ServerID, Ready: true}},
+			Hints:         MachineHints(staged.Hints),
+			Architectures: staged.Architectures,
+			Config:        staged.App.Config,
+			SourceDigest:  staged.App.Digest,
+			Automatic:     header.GetAutomatic(),
+		}
+		// An archive can claim any tag, so merely running one must not redirect other apps to it.
+		if staged.Format == image.App && (!i.GetAutomatic() || wasPulled(i)) {
+			moveTags(st, txn, i, staged.App.Tags...)
+		}
+		txn.Create(i)
+		tried = true
+		return nil
+	})
+	if err != nil && !(tried && resource.IsUnavailable(err)) {
+		return errors.Join(err, staged.Discard())
+	}
+	staged.Done()
+	return err
+}
+
+// MachineHints converts an image's suggested machine settings to their API form. It returns nil if
+// there are none.
+func MachineHints(h image.Hints) *argonv1.MachineHints {
+	if h == (image.Hints{}) {
+		return nil
+	}
+	firmware, _ := record.ParseEnum[argonv1.Firmware](h.Firmware)
+	return &argonv1.MachineHints{Cpus: uint32(h.CPUs), MemoryBytes: uint64(h.MemoryBytes), Firmware: firmware, Networks: uint32(h.Networks)}
+}
+
+func (s Service) ListImages(ctx context.Context, req *argonv1.ListImagesRequest) (*argonv1.ListImagesResponse, error) {
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	server, err := resource.ServerID(st, req.GetServer())
+	if err != nil {
+		return nil, err
+	}
+	list, next, err := resource.Page(req, resource.ByNames(&st.Images, req.GetNamePrefix()), func(i *argonv1.Image) bool {
+		return server == "" || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == server })
+	})
+	for n, i := range list {
+		list[n] = RedactSource(i)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListImagesResponse{Images: list, NextPageToken: next}, nil
+}
+
+func (s Service) GetImage(ctx context.Context, req *argonv1.GetImageRequest) (*argonv1.GetImageResponse, error) {
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	i, ok := resource.ByName(&st.Images, req.GetName())
+	if !ok {
+		return nil, resource.NotFound("image", req.GetName())
+	}
+	return &argonv1.GetImageResponse{Image: RedactSource(i)}, nil
+}
+
+// RedactSource hides any credentials in the source URL of an image record.
+func RedactSource(i *argonv1.Image) *argonv1.Image {
+	if source := fetch.Redact(i.GetSource()); source != i.GetSource() {
+		i = proto.CloneOf(i)
+		i.Source = source
+	}
+	return i
+}
+
+// RemoveImage deletes an image's record, after which the servers delete their copies. It fails
+// while volumes are based on the image, unless the request asks to flatten them first.
+func (s Service) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest) (*argonv1.RemoveImageResponse, error) {
+	name := req.GetName()
+	res := &argonv1.RemoveImageResponse{}
+	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		i, ok := resource.ByName(&st.Images, name)
+		if !ok {
+			return resource.NotFound("image", name)
+		}
+		if err := resource.CheckRevision("image", i.GetMeta(), req); err != nil {
+			return err
+		}
+		for app := range st.AppsFrom(i.GetMeta().GetId()) {
+			return resource.Errorf(resource.ReasonInUse, "%s is in use by app %s: remove the app first, or update it to another image", resource.Object{Kind: "image", Name: name}, app.GetMeta().GetName())
+		}
+		if app := appNeedingRollbackImage(st, i.GetMeta().GetId()); app != nil {
+			return resource.Errorf(resource.ReasonInUse, "%s may be needed to roll back app %s: wait until its update finishes", resource.Object{Kind: "image", Name: name}, app.GetMeta().GetName())
+		}
+		if user := bootImageUser(st, i); user != "" {
+			return resource.Errorf(resource.ReasonInUse, "%s is in use by %s for direct kernel boot", resource.Object{Kind: "image", Name: name}, user)
+		}
+		resource.GuardAppSpecs(st, txn)
+		based := lineage.OnImage(st, i.GetMeta().GetId())
+		if res.WaitsFor = resource.NamesOf(based); len(based) == 0 {
+			txn.Delete(proto.CloneOf(i))
+			return nil
+		}
+		if !req.GetFlatten() {
+			return resource.Errorf(resource.ReasonInUse, "%s based on %s: remove each such volume first, or make it independent of the image with --flatten", lineage.DescribeClones(based), resource.Object{Kind: "image", Name: name})
+		}
+		i = proto.CloneOf(i)
+		i.Removing = true
+		txn.Put(i)
+		d := volumes.Drafts{}
+		d.Flatten(based)
+		d.Put(txn)
+		return nil
+	})
+	return res, err
+}
+
+// bootImageUser names a machine or a checkpoint that needs an image as its kernel or initrd. It
+// returns "" if there is none.
+func bootImageUser(st *catalog.State, i *argonv1.Image) string {
+	if !image.Format(i.GetSourceFormat()).IsBootFile() {
+		return ""
+	}
+	for m := range st.Machines.InProject() {
+		if slices.Contains(record.BootImages(m), i.GetMeta().GetName()) {
+			return "machine " + m.GetMeta().GetName()
+		}
+	}
+	for c := range st.Checkpoints.InProject() {
+		if slices.Contains(record.BootImages(c.GetMachine()), i.GetMeta().GetName()) {
+			return "checkpoint " + c.GetMeta().GetName()
+		}
+	}
+	return ""
+}
+
+// appNeedingRollbackImage returns an app that might still need the given image, or nil if there is
+// none. Such an app is being updated, and would roll back to that image if the update fails.
+func appNeedingRollbackImage(st *catalog.State, imageID string) *argonv1.App {
+	for app := range st.Apps.InProject() {
+		if app.GetUpdating() && slices.ContainsFunc(app.GetHistory(), func(r *argonv1.AppRevision) bool {
+			return r.GetFailure() == "" && r.GetSpec().GetTemplate().GetContainer().GetImageId() == imageID
+		}) {
+			return app
+		}
+	}
+	return nil
+}
+
+// FetchImage sends an image to another server.
+func (s Service) FetchImage(ctx context.Context, req *argonv1.FetchImageRequest, stream resource.Sender[argonv1.FetchImageResponse]) error {
+	err := s.Env.Images.Send(ctx, req.GetId(), func(off int64, data []byte) error {
+		return stream.Send(&argonv1.FetchImageResponse{Offset: uint64(off), Data: data})
+	})
+	if errors.Is(err, fs.ErrNotExist) {
+		return resource.Errorf(resource.ReasonNotFound, "%s is not on this server", resource.Object{Kind: "image", Name: req.GetId()})
+	}
+	return err
+}

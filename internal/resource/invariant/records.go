@@ -1,0 +1,249 @@
+package invariant
+
+import (
+	"errors"
+	"path"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/apps"
+	"github.com/argon-cluster/argon/internal/resource/devicepools"
+	"github.com/argon-cluster/argon/internal/resource/machines"
+	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/shares"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
+)
+
+// This file has one function with the invariants of each kind of record.
+
+const removed = argonv1.DesiredState_DESIRED_STATE_REMOVED
+
+func checkRecords(r *report, st *catalog.State) {
+	each(r, st, catalog.KindMachine, &st.Machines, checkMachine)
+	each(r, st, catalog.KindApp, &st.Apps, checkApp)
+	each(r, st, catalog.KindVolume, &st.Volumes, checkVolume)
+	each(r, st, catalog.KindCheckpoint, &st.Checkpoints, checkCheckpoint)
+	each(r, st, catalog.KindImage, &st.Images, checkImage)
+	each(r, st, catalog.KindNetwork, &st.Networks, checkNetwork)
+	each(r, st, catalog.KindSecret, &st.Secrets, noRules)
+	each(r, st, catalog.KindFirewallRule, &st.Firewall, checkFirewallRule)
+	each(r, st, catalog.KindFloatingIP, &st.FloatingIPs, checkFloatingIP)
+	each(r, st, catalog.KindProject, &st.Projects, checkProject)
+	each(r, st, catalog.KindUser, &st.Users, checkUser)
+	each(r, st, catalog.KindGroup, &st.Groups, checkGroup)
+	each(r, st, catalog.KindBackupPolicy, &st.BackupPolicies, checkBackupPolicy)
+	each(r, st, catalog.KindBackupJob, &st.BackupJobs, checkBackupJob)
+	each(r, st, catalog.KindTask, &st.Tasks, checkTask)
+	each(r, st, catalog.KindDevicePool, &st.DevicePools, checkDevicePool)
+	each(r, st, catalog.KindBackupTarget, &st.BackupTargets, checkBackupTarget)
+	each(r, st, catalog.KindNotifier, &st.Notifiers, noRules)
+	each(r, st, catalog.KindStore, &st.Stores, noRules)
+}
+
+// noRules is for a kind that has only the invariants of all records.
+func noRules[T any](subject, T) {}
+
+func checkMachine(s subject, m *argonv1.Machine) {
+	if m.GetRun().GetDesired() == removed {
+		s.pending("removal", true)
+		return
+	}
+	s.pending("migration", m.GetAssignment().GetMigration() != nil)
+	if id := m.GetInstanceOf().GetAppId(); id != "" {
+		s.ownedBy(catalog.KindApp, id, s.st.Apps.Has(id))
+	} else {
+		s.validate(machines.CheckStored(m))
+		checkWorkload(s, m)
+	}
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		s.needs(catalog.KindVolume, id, s.st.Owns(s.st.Volumes.Get(id)))
+	}
+	id := m.GetRun().GetResume().GetCheckpointId()
+	s.needs(catalog.KindCheckpoint, id, s.st.Checkpoints.Has(id))
+}
+
+func checkApp(s subject, app *argonv1.App) {
+	if app.GetDesired() == removed {
+		s.pending("removal", true)
+		return
+	}
+	var refusal *resource.Error
+	if err := apps.Validate(s.st, app); errors.As(err, &refusal) && refusal.Detail.GetReason() != resource.ReasonInvalid {
+		s.add(Warning, Valid, "%v", err) // The spec is well-formed, but another object has changed.
+	} else {
+		s.validate(err)
+	}
+	if record.IsShare(app) {
+		s.validate(shares.CheckStored(s.st, app))
+	}
+	checkWorkload(s, app)
+	id := app.GetSpec().GetTemplate().GetContainer().GetImageId()
+	s.needs(catalog.KindImage, id, s.st.Owns(s.st.Images.Get(id)))
+}
+
+// checkWorkload checks the spec of a virtual machine or the instance template of an app.
+func checkWorkload(s subject, r catalog.Record) {
+	spec, project := tenancy.SpecOf(r), s.st.Project()
+	for _, nic := range spec.GetNetworks() {
+		s.needs(catalog.KindNetwork, nic.GetNetworkId(), tenancy.Network(s.st, nic.GetNetworkId()) != nil)
+	}
+	for _, use := range spec.GetContainer().GetSecrets() {
+		s.needs(catalog.KindSecret, use.GetName(), catalog.NamedIn(&s.st.Secrets, project, use.GetName()) != nil)
+	}
+	for _, mount := range spec.GetShares() {
+		s.needs("share", mount.GetName(), record.IsShare(catalog.NamedIn(&s.st.Apps, project, mount.GetName())))
+	}
+	for _, name := range spec.GetDevicePools() {
+		s.needs(catalog.KindDevicePool, name, placement.DevicePool(s.st, name) != nil)
+	}
+	for _, port := range spec.GetPorts() {
+		if owner := machines.OtherPublisher(s.st, r.(record.Named).GetMeta().GetName(), port); owner != "" {
+			s.add(Violation, Claim, "port %d is also published by %s", port.GetClusterPort(), owner)
+		}
+	}
+	checkPrivileges(s, r)
+}
+
+// checkPrivileges only warns, because cluster admins need no grant, and a workload keeps its host
+// access when a grant is withdrawn. It skips the default project, in which cluster admins work.
+func checkPrivileges(s subject, r catalog.Record) {
+	if s.st.Project() == "" {
+		return
+	}
+	for _, need := range tenancy.NeedsOf(s.st, r) {
+		if !record.HasHostAccess(s.st.ProjectByKey(s.st.Project()), need.Feature) {
+			s.add(Warning, Privilege, "uses %s, which its project does not allow", need.What)
+		}
+	}
+}
+
+func checkVolume(s subject, v *argonv1.Volume) {
+	if v.GetRemoving() {
+		s.pending("removal", true)
+		return
+	}
+	s.validate(volumes.CheckStored(v))
+	s.pending("import", v.GetTemporaryFor() != nil)
+	s.pending("restore", v.GetRestore() != nil || v.GetBackupJobId() != "")
+	s.pending("rollback", v.GetRollbackTo() != 0)
+	s.pending("move to another store", v.GetMove() != nil)
+	s.ownedBy(catalog.KindCheckpoint, v.GetCheckpointId(), s.st.Checkpoints.Has(v.GetCheckpointId()))
+	base := v.GetBase()
+	s.needs(catalog.KindImage, base.GetImageId(), s.st.Images.Has(base.GetImageId()))
+	parent := record.Snapshot(s.st.Volumes.Get(base.GetVolumeId()), base.GetSnapshotId())
+	s.needs("a snapshot of volume", base.GetVolumeId(), parent != nil)
+	users := slices.DeleteFunc(slices.Collect(s.st.MachinesOf(v.GetMeta().GetId())), func(m *argonv1.Machine) bool {
+		return m.GetInstanceOf() != nil && !record.HasGuest(m) // A job can hand its volume over to an app.
+	})
+	if len(users) > 1 {
+		s.add(Violation, Claim, "is a disk of %d workloads", len(users))
+	}
+	for _, snapshot := range v.GetSnapshots() {
+		checkSnapshot(subject{s.report, s.st, "snapshot", s.name + "/" + snapshot.GetName()}, v, snapshot)
+	}
+}
+
+func checkSnapshot(s subject, v *argonv1.Volume, snapshot *argonv1.Snapshot) {
+	if snapshot.GetRemoving() || v.GetRollbackTo() == snapshot.GetId() {
+		return // The snapshot stays for as long as a clone or a rollback needs it.
+	}
+	s.pending("creation", !record.Taken(snapshot))
+	s.pending("export or copy", snapshot.GetTemporaryFor() != nil)
+	job, target := snapshot.GetBackupJobId(), snapshot.GetBackupTargetId()
+	s.ownedBy(catalog.KindBackupJob, job, record.JobActive(s.st.BackupJobs.Get(job)))
+	s.ownedBy(catalog.KindBackupTarget, target, s.st.BackupTargets.Has(target))
+}
+
+func checkCheckpoint(s subject, c *argonv1.Checkpoint) {
+	s.pending("creation", record.BeingTaken(c))
+	if c.GetState() != argonv1.CheckpointState_CHECKPOINT_STATE_READY {
+		return
+	}
+	s.needs(catalog.KindVolume, c.GetMemoryVolumeId(), s.st.Volumes.Has(c.GetMemoryVolumeId()))
+	awaited := len(slices.Collect(s.st.MachinesToResume(c.GetMeta().GetId()))) > 0
+	s.ownedBy(catalog.KindMachine, c.GetMachineId(), awaited || s.st.Machines.Has(c.GetMachineId()))
+}
+
+func checkImage(s subject, i *argonv1.Image) { s.pending("removal", i.GetRemoving()) }
+
+func checkNetwork(s subject, n *argonv1.Network) { s.validate(networks.CheckStoredNetwork(s.st, n)) }
+
+func checkFirewallRule(s subject, r *argonv1.FirewallRule) {
+	s.validate(networks.CheckStoredRule(s.st, r))
+	s.needs(catalog.KindNetwork, r.GetSpec().GetNetworkId(), s.st.Networks.Has(r.GetSpec().GetNetworkId()))
+}
+
+func checkFloatingIP(s subject, a *argonv1.FloatingIP) {
+	s.pending("release", a.GetRemoving() || len(a.GetPendingReleases()) > 0)
+	if a.GetRemoving() {
+		return
+	}
+	s.validate(networks.CheckStoredFloatingIP(a))
+	network, target := a.GetSpec().GetNetworkId(), a.GetSpec().GetTo().GetMachineId()
+	s.needs(catalog.KindNetwork, network, tenancy.Network(s.st, network) != nil)
+	s.needs(catalog.KindMachine, target, s.st.Owns(s.st.Machines.Get(target)))
+}
+
+func checkProject(s subject, p *argonv1.Project) {
+	for _, id := range p.GetSpec().GetNetworkIds() {
+		s.needs(catalog.KindNetwork, id, s.st.Networks.Has(id))
+	}
+	if p.GetSpec().GetQuota() == nil {
+		return
+	}
+	used := tenancy.UsageOf(s.st.In(record.ProjectKey(p.GetMeta().GetName())))
+	if _, err := tenancy.CheckQuota(p.GetSpec().GetQuota(), tenancy.Usage{}, used); err != nil {
+		s.add(Warning, Quota, "uses more than its quota") // An administrator may have lowered the quota.
+	}
+}
+
+func checkUser(s subject, u *argonv1.User) {
+	checkRoles(s, u.GetSpec().GetRoles())
+	for _, name := range u.GetSpec().GetGroups() {
+		s.needs(catalog.KindGroup, name, catalog.Named(&s.st.Groups, name) != nil)
+	}
+}
+
+func checkGroup(s subject, g *argonv1.Group) { checkRoles(s, g.GetSpec().GetRoles()) }
+
+func checkRoles(s subject, roles []*argonv1.RoleBinding) {
+	for _, role := range roles {
+		checkGrantees(s, role.GetProject())
+	}
+}
+
+// checkGrantees finds grants that would apply to a future project with the name of a removed one.
+func checkGrantees(s subject, projects ...string) {
+	for _, name := range projects {
+		s.needs(catalog.KindProject, name, s.st.ProjectByKey(record.ProjectKey(name)) != nil)
+	}
+}
+
+func checkDevicePool(s subject, p *argonv1.DevicePool) {
+	s.validate(devicepools.CheckStored(p))
+	checkGrantees(s, p.GetSpec().GetProjects()...)
+}
+
+func checkBackupTarget(s subject, t *argonv1.BackupTarget) {
+	checkGrantees(s, t.GetSpec().GetProjects()...)
+}
+
+func checkBackupPolicy(s subject, p *argonv1.BackupPolicy) {
+	s.validate(appplan.CheckSchedule(p.GetSpec().GetSchedule(), p.GetSpec().GetTimeZone()))
+	target := p.GetSpec().GetTarget()
+	s.needs(catalog.KindBackupTarget, target, catalog.Named(&s.st.BackupTargets, target) != nil)
+}
+
+func checkBackupJob(s subject, j *argonv1.BackupJob) {
+	s.pending(record.FormatEnum(j.GetType())+" job", record.JobActive(j))
+}
+
+func checkTask(s subject, t *argonv1.Task) {
+	s.pending(path.Base(t.GetProcedure())+" task", t.GetState() == argonv1.TaskState_TASK_STATE_RUNNING)
+}

@@ -1,0 +1,131 @@
+package invariant
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/panics"
+)
+
+// DefaultGrace is how long a violation must persist to be reported, unless the request says otherwise.
+const DefaultGrace = 30 * time.Second
+
+const (
+	maxGrace        = 10 * time.Minute
+	recheckInterval = time.Second
+	maxFindings     = 1000
+	// hostTimeout limits the wait for one server, and hostConcurrency the number of concurrent calls.
+	hostTimeout     = 2 * time.Second
+	hostConcurrency = 32
+)
+
+// Service implements the operations that check a cluster.
+type Service struct{ Env *resource.Env }
+
+// CheckCluster checks the cluster repeatedly, until the violations of the first check are resolved or
+// the grace period ends. It omits violations that were absent from any check.
+func (s Service) CheckCluster(
+	ctx context.Context, req *argonv1.CheckClusterRequest,
+) (*argonv1.CheckClusterResponse, error) {
+	grace := DefaultGrace
+	if req.GetGrace() != nil {
+		grace = req.GetGrace().AsDuration()
+	}
+	if grace < 0 || grace > maxGrace {
+		return nil, resource.Invalidf("invalid grace period %v (want 0s to %v)", grace, maxGrace)
+	}
+	findings, err := persistent(ctx, grace, s.check)
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.CheckClusterResponse{Findings: findings[:min(len(findings), maxFindings)]}, nil
+}
+
+// persistent returns the findings of the last call to check, without the transient violations.
+func persistent(
+	ctx context.Context, grace time.Duration, check func(context.Context) ([]*argonv1.Finding, error),
+) ([]*argonv1.Finding, error) {
+	deadline := time.Now().Add(grace)
+	findings, err := check(ctx)
+	for len(Violations(findings)) > 0 && time.Now().Before(deadline) {
+		if err := backoff.Sleep(ctx, recheckInterval); err != nil {
+			return nil, err
+		}
+		earlier := map[string]bool{}
+		for _, f := range findings {
+			earlier[Format(f)] = true
+		}
+		findings, err = check(ctx)
+		findings = slices.DeleteFunc(findings, func(f *argonv1.Finding) bool {
+			return f.GetLevel() == Violation && !earlier[Format(f)]
+		})
+	}
+	return findings, err
+}
+
+func (s Service) check(ctx context.Context) ([]*argonv1.Finding, error) {
+	hosts := s.hosts(ctx) // Read the catalog last, so that it has the owner of every new resource.
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	reservations, err := s.Env.Store.Reservations(ctx, st.Revision)
+	if err != nil {
+		return nil, resource.QuorumError(ctx, err)
+	}
+	return Check(Snapshot{State: st, Reservations: reservations, Hosts: hosts}), nil
+}
+
+// hosts returns the resources of the live servers that respond in time.
+func (s Service) hosts(ctx context.Context) map[string][]*argonv1.HostResource {
+	hosts := map[string][]*argonv1.HostResource{}
+	var mu sync.Mutex
+	calls := panics.NewGroup()
+	calls.SetLimit(hostConcurrency)
+	for id := range s.Env.View.State().Leases.All() {
+		calls.Go(func() error {
+			res, err := s.resourcesOf(ctx, id)
+			if err != nil {
+				return fmt.Errorf("server %s: %w", id, err)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			hosts[id] = res.GetResources()
+			return nil
+		})
+	}
+	if err := calls.Wait(); err != nil {
+		s.Env.Log.Debug("failed to list a server's resources", "err", err)
+	}
+	return hosts
+}
+
+func (s Service) resourcesOf(ctx context.Context, serverID string) (*argonv1.GetHostResourcesResponse, error) {
+	ctx, cancel := s.Env.View.WithTimeout(ctx, hostTimeout)
+	defer cancel()
+	if serverID == s.Env.ServerID {
+		return s.GetHostResources(ctx, nil)
+	}
+	peer, err := s.Env.Peers.Servers(serverID)
+	if err != nil {
+		return nil, err
+	}
+	return peer.GetHostResources(ctx, &argonv1.GetHostResourcesRequest{})
+}
+
+// GetHostResources lists the resources that this server holds for workloads and volumes.
+func (s Service) GetHostResources(
+	ctx context.Context, _ *argonv1.GetHostResourcesRequest,
+) (*argonv1.GetHostResourcesResponse, error) {
+	resources, err := s.Env.HostResources(ctx)
+	if err != nil {
+		return nil, resource.Errorf(resource.ReasonUnavailable, "%w", err)
+	}
+	return &argonv1.GetHostResourcesResponse{Resources: resources}, nil
+}

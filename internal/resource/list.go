@@ -1,0 +1,143 @@
+package resource
+
+import (
+	"cmp"
+	"encoding/base64"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// This file implements pagination. Items are listed in key order, and a page token is the key of
+// the page's last item. The next page starts after that key, regardless of items that were added or
+// removed in between.
+
+// maxPage is the maximum page size. A request without a page size returns all items.
+const maxPage = 1000
+
+// pageRequest is implemented by all list requests.
+type pageRequest interface {
+	GetPageSize() uint32
+	GetPageToken() string
+}
+
+// Page returns one page of items. The "from" function iterates over the items, starting at a given
+// key. Only items for which the "wanted" function returns true are included.
+func Page[T any](req pageRequest, from func(key string) iter.Seq2[string, T], wanted func(T) bool) (list []T, next string, err error) {
+	after, err := ReadToken(req.GetPageToken())
+	if err != nil {
+		return nil, "", err
+	}
+	last := ""
+	for key, v := range from(after) {
+		if after != "" && key <= after || !wanted(v) {
+			continue
+		}
+		if size := int(min(req.GetPageSize(), maxPage)); size > 0 && len(list) == size {
+			return list, PageToken(last), nil
+		}
+		list, last = append(list, v), key
+	}
+	return list, "", nil
+}
+
+func PageToken(key string) string { return base64.RawURLEncoding.EncodeToString([]byte(key)) }
+
+func ReadToken(token string) (key string, err error) {
+	b, err := base64.RawURLEncoding.DecodeString(token)
+	if err != nil {
+		return "", Invalidf("invalid page token %.20q: use the next_page_token of a previous response", token)
+	}
+	return string(b), nil
+}
+
+// ByNames returns an iterator function to pass to Page. It yields the records whose names start
+// with prefix, in name order.
+func ByNames[R interface{ GetMeta() *argonv1.Meta }](records *catalog.Records[R], prefix string) func(string) iter.Seq2[string, R] {
+	return func(from string) iter.Seq2[string, R] {
+		return func(yield func(string, R) bool) {
+			for r := range catalog.NamedFrom(records, max(from, prefix)) {
+				if name := r.GetMeta().GetName(); !strings.HasPrefix(name, prefix) || !yield(name, r) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// FromSlice returns an iterator function to pass to Page. It yields the elements of a small slice
+// in key order.
+func FromSlice[T any](list []T, key func(T) string) func(string) iter.Seq2[string, T] {
+	list = slices.SortedStableFunc(slices.Values(list), func(a, b T) int { return cmp.Compare(key(a), key(b)) })
+	return func(string) iter.Seq2[string, T] {
+		return func(yield func(string, T) bool) {
+			for _, v := range list {
+				if !yield(key(v), v) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// CreationKey returns a key that sorts unnamed items by creation time.
+func CreationKey(r interface {
+	GetCreated() *timestamppb.Timestamp
+}, id string,
+) string {
+	return fmt.Sprintf("%020d/%s", r.GetCreated().AsTime().UnixNano(), id)
+}
+
+// HasLabels reports whether the first map contains every label in the second.
+func HasLabels(labels, wanted map[string]string) bool {
+	for k, v := range wanted {
+		if got, ok := labels[k]; !ok || got != v {
+			return false
+		}
+	}
+	return true
+}
+
+// MatchesAny reports whether the list contains the value. An empty list matches every value.
+func MatchesAny[E comparable](value E, wanted []E) bool {
+	return len(wanted) == 0 || slices.Contains(wanted, value)
+}
+
+// ServerID resolves the server name in a list filter to an ID. It returns "" if name is empty.
+func ServerID(st *catalog.State, name string) (string, error) {
+	if name == "" {
+		return "", nil
+	}
+	s, ok := ByName(&st.Servers, name)
+	if !ok {
+		return "", NotFound("server", name)
+	}
+	return s.GetMeta().GetId(), nil
+}
+
+// MachineID resolves the machine name in a list filter to an ID. It returns "" if name is empty.
+func MachineID(st *catalog.State, name string) (string, error) {
+	if name == "" {
+		return "", nil
+	}
+	m, ok := ByName(&st.Machines, name)
+	if !ok {
+		return "", NotFound("machine", name)
+	}
+	return m.GetMeta().GetId(), nil
+}
+
+// MapViews converts records to their API views.
+func MapViews[R, V any](st *catalog.State, records []R, view func(*catalog.State, R) V) []V {
+	list := make([]V, len(records))
+	for i, r := range records {
+		list[i] = view(st, r)
+	}
+	return list
+}

@@ -1,0 +1,19 @@
+package machines
+
+import (
+	"context"
+	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/image/vmimport"
+)
+
+// ConvertMachineDefinition converts another product's machine definition to a spec.
+func (Service) ConvertMachineDefinition(_ context.Context, req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
+	res, err := vmimport.Convert(req)
+	if err != nil {
+		return nil, resource.Invalidf("%.500s", strings.ToValidUTF8(err.Error(), "?")) // truncate and sanitize the error, because parsers quote their input
+	}
+	return res, nil
+}

@@ -1,0 +1,168 @@
+package machines
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/images"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// This file validates a machine's architecture, hypervisor and direct kernel boot.
+
+// maxCommandLine is the longest kernel command line that a Xen PV guest accepts, in bytes.
+const maxCommandLine = 1023
+
+// setDefaultArchitecture chooses the architecture of a new machine whose request has none. The
+// disk image may be nil.
+func setDefaultArchitecture(st *catalog.State, s *argonv1.MachineSpec, disk *argonv1.Image) {
+	if s.GetModel().GetArchitecture() != argonv1.Architecture_ARCHITECTURE_UNSPECIFIED {
+		return
+	}
+	known := slices.Concat(catalog.Named(&st.Images, s.GetDirectBoot().GetKernel()).GetArchitectures(), disk.GetArchitectures())
+	if len(known) == 0 && len(s.GetVolumeIds()) == 0 { // Existing and imported disks may come from anywhere.
+		known = record.ComputeArchitectures(st.Servers.Values()) // In a mixed cluster, x86-64 comes first.
+	}
+	if len(known) > 0 && known[0] != record.X86 {
+		s.Model = cmp.Or(s.GetModel(), &argonv1.Model{})
+		s.Model.Architecture = known[0]
+	}
+}
+
+// checkPlatform returns an error if the machine's architecture or hypervisor lacks something that
+// the machine needs.
+func checkPlatform(m *argonv1.Machine, hasFloppy bool) error {
+	s, name := m.GetSpec(), m.GetMeta().GetName()
+	if err := hardware.CheckPlatform(s); err != nil {
+		return resource.Invalidf("machine %s: %w", name, err)
+	}
+	onXen := record.Active(m) && m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN
+	if obstacle := hardware.XenObstacle(s); onXen && obstacle != "" {
+		return resource.Errorf(resource.ReasonRunning, "%s runs on Xen, where machines do not support %s", resource.Object{Kind: "machine", Name: name}, obstacle).
+			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
+	}
+	if hasFloppy && (onXen || hardware.WantsXen(s.GetModel()) || !hardware.BoardOf(s.GetModel().GetArchitecture()).IsPC()) {
+		return resource.Invalidf("machine %s: only x86-64 machines in QEMU have a floppy drive", name)
+	}
+	return nil
+}
+
+// checkBootOnce returns an error if a machine's platform cannot boot from the given device.
+func checkBootOnce(s *argonv1.MachineSpec, device argonv1.BootFrom) error {
+	if s.GetDirectBoot() != nil {
+		return errors.New("a machine with direct kernel boot cannot boot from a device")
+	}
+	s = proto.CloneOf(s)
+	s.Model = hardware.Merge(s.GetModel(), &argonv1.Model{Boot: device})
+	return hardware.CheckPlatform(s)
+}
+
+// planPlatformChange validates a change to an existing machine's architecture or kernel.
+func planPlatformChange(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
+	if architectureOf(old) != architectureOf(m) {
+		return resource.Invalidf("machine %s: the architecture cannot be changed: create another machine with the same volumes", m.GetMeta().GetName())
+	}
+	if proto.Equal(old.GetSpec().GetDirectBoot(), m.GetSpec().GetDirectBoot()) {
+		return nil
+	}
+	return claimBootImages(st, txn, m)
+}
+
+func architectureOf(m *argonv1.Machine) argonv1.Architecture {
+	return cmp.Or(m.GetSpec().GetModel().GetArchitecture(), record.X86)
+}
+
+// checkImages returns an error if one of the named images is known to be for another architecture.
+func checkImages(st *catalog.State, m *argonv1.Machine, names ...string) error {
+	for _, name := range names {
+		if known := catalog.Named(&st.Images, name).GetArchitectures(); len(known) > 0 && !slices.Contains(known, architectureOf(m)) {
+			return resource.Invalidf("machine %s: image %s is for %s, not %s", m.GetMeta().GetName(), name, record.FormatArchitectures(known), record.FormatEnum(architectureOf(m)))
+		}
+	}
+	return nil
+}
+
+// startsInPVGRUB reports whether a new machine is about to run PV GRUB with its image as the only disk.
+func startsInPVGRUB(req *argonv1.CreateMachineRequest) bool {
+	s := req.GetSpec()
+	return hardware.WantsXen(s.GetModel()) && hardware.XenMode(s.GetModel()) != hardware.XenHVM &&
+		!req.GetStopped() && s.GetDirectBoot() == nil && len(s.GetVolumeIds()) == 0 && req.GetCd() == ""
+}
+
+// checkXenBoot returns an error if a new machine's image is known not to boot with PV GRUB. It
+// returns a warning if the image cannot be inspected.
+func checkXenBoot(ctx context.Context, env *resource.Env, req *argonv1.CreateMachineRequest) (warnings []string, err error) {
+	if !startsInPVGRUB(req) {
+		return nil, nil
+	}
+	st, err := env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// Other errors, such as a missing Xen server, come first. This transaction is never committed.
+	if _, _, err := planMachine(env, st, env.Store.Txn(), req, false); err != nil || req.GetImage() == "" {
+		return nil, err
+	}
+	found, err := images.InspectForXen(ctx, env, st, catalog.Named(&st.Images, req.GetImage()))
+	var missing string
+	mode := hardware.XenMode(req.GetSpec().GetModel())
+	switch {
+	case err != nil:
+		return []string{fmt.Sprintf("boot check skipped: %v", err)}, nil
+	case mode == hardware.XenPV && found.GetLacksPvKernel(), mode == hardware.XenPVH && found.GetLacksPvhKernel():
+		missing = "kernel that supports this mode"
+	case found.GetLacksGrubConfig():
+		missing = "/boot/grub/grub.cfg for PV GRUB"
+	default:
+		return nil, nil
+	}
+	return nil, resource.Errorf(resource.ReasonUnsuitable, "%s cannot boot in Xen mode %s, because it has no %s: use --xen-mode hvm or --kernel, or skip this check with --stopped",
+		resource.Object{Kind: "image", Name: req.GetImage()}, record.FormatEnum(mode), missing)
+}
+
+// claimBootImages validates a machine's direct kernel boot. It adds the images to txn, so that the
+// transaction conflicts with their removal.
+func claimBootImages(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
+	boot, name := m.GetSpec().GetDirectBoot(), m.GetMeta().GetName()
+	switch line := boot.GetCommandLine(); {
+	case boot == nil:
+		return nil
+	case boot.GetKernel() == "":
+		return resource.Invalidf("machine %s: an initrd or a kernel command line requires --kernel", name)
+	case len(line) > maxCommandLine || strings.ContainsFunc(line, func(r rune) bool { return r < ' ' || r > '~' }):
+		return resource.Invalidf("machine %s: invalid kernel command line (want at most %d printable ASCII characters)", name, maxCommandLine)
+	}
+	formats := []image.Format{image.Kernel, image.Initrd}
+	for n, source := range record.BootImages(m) {
+		i, ok := resource.ByName(&st.Images, source)
+		if !ok || i.GetMeta().GetName() != source {
+			return resource.NotFound("image", source)
+		}
+		if i.GetSourceFormat() != string(formats[n]) {
+			return resource.Invalidf("machine %s: image %s has the format %s: import the file with --format %s", name, source, i.GetSourceFormat(), formats[n])
+		}
+		txn.Put(proto.CloneOf(i))
+	}
+	return checkImages(st, m, record.BootImages(m)...)
+}
+
+// acceptsDevices reports whether the platform of a running machine allows a change of its NICs, or of
+// its disks and media. The disk bus may impose further limits.
+func acceptsDevices(m *argonv1.Machine, nics, storage bool) bool {
+	model := m.GetSpec().GetModel()
+	if m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN && hardware.XenMode(model) == hardware.XenHVM {
+		return !nics && !storage
+	}
+	return !nics || hardware.BoardOf(model.GetArchitecture()).Hotplug
+}

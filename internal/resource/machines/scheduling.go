@@ -1,0 +1,61 @@
+package machines
+
+import (
+	"maps"
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+)
+
+// This file validates the settings that decide whether, when and where a machine starts.
+
+func checkScheduling(name string, s *argonv1.MachineSpec) error {
+	switch delay := s.GetStartDelay().AsDuration(); {
+	case s.GetStartOrder() > hardware.MaxStartOrder:
+		return resource.Invalidf("machine %s: invalid start order %d (want 1-%d, or 0 for none)", name, s.GetStartOrder(), hardware.MaxStartOrder)
+	case delay < 0 || delay > hardware.MaxStartDelay:
+		return resource.Invalidf("machine %s: invalid start delay %v (want 0s to %v)", name, delay, hardware.MaxStartDelay)
+	case delay > 0 && s.GetStartOrder() == 0:
+		return resource.Invalidf("machine %s: a start delay requires a start order", name)
+	}
+	if err := hardware.CheckDedicated(s); err != nil {
+		return resource.Invalidf("machine %s: %w", name, err)
+	}
+	return resource.SetLabels("machine", &argonv1.Meta{Name: name}, s.GetServerLabels(), nil) // Server labels follow the rules of all labels.
+}
+
+// checkSchedulingChange rejects changes that a machine with a guest or saved memory cannot follow.
+// Placement relies on the spec describing the dedicated resources that the guest holds.
+func checkSchedulingChange(l *placement.Ledgers, st *catalog.State, old, m *argonv1.Machine) error {
+	was, is, name := old.GetSpec(), m.GetSpec(), m.GetMeta().GetName()
+	var change string
+	switch {
+	case !record.Active(m) && !record.KeepsMemory(m):
+		return nil
+	case is.GetTemplate():
+		change = "become a template"
+	case was.GetCpuset() != is.GetCpuset() || was.GetHugePageBytes() != is.GetHugePageBytes() || !slices.Equal(was.GetDevicePools(), is.GetDevicePools()):
+		change = "change its CPU set, huge pages or host devices"
+	case is.GetHugePageBytes() != 0 && was.GetMemoryBytes() != is.GetMemoryBytes():
+		change = "change the size of memory in huge pages"
+	case record.ToRun(m) && !maps.Equal(was.GetServerLabels(), is.GetServerLabels()) && workload.CheckServerLabels(m, st.Servers.Get(m.GetAssignment().GetServerId())) != nil:
+		return checkPlaceable(l.Of(st), m)
+	default:
+		return nil
+	}
+	return resource.Errorf(resource.ReasonRunning, "%s must be stopped to %s", resource.Object{Kind: "machine", Name: name}, change).Suggest(resource.Remedy(resource.ActionStop, "machine", name))
+}
+
+// rejectTemplate returns an error if a machine is a template.
+func rejectTemplate(m *argonv1.Machine) error {
+	if !m.GetSpec().GetTemplate() {
+		return nil
+	}
+	return resource.Errorf(resource.ReasonUnsuitable, "%s is a template and cannot run: clone it, or convert it back with --template=false", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()})
+}

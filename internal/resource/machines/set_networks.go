@@ -1,0 +1,150 @@
+package machines
+
+import (
+	"cmp"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
+)
+
+// This file changes the networks of a machine. On a running guest, a changed interface is replaced:
+// a new NIC is hot-plugged and the old NIC is unplugged. The replacement makes every guest OS
+// request an address again.
+
+// applyNetworkRequest sets the interfaces that req asks for on m, and reports whether req changes
+// the networks.
+func applyNetworkRequest(st *catalog.State, m, old *argonv1.Machine, req *argonv1.SetMachineRequest) (bool, error) {
+	name := m.GetMeta().GetName()
+	switch whole := updatesField(req, "networks"); {
+	case len(req.GetJoinNetworks())+len(req.GetLeaveNetworks()) == 0:
+		return whole, nil
+	case whole:
+		return false, resource.Invalidf("machine %s: specify either the full list of networks or the networks to join and leave, not both", name)
+	}
+	var list []*argonv1.NetworkInterface
+	for _, n := range old.GetSpec().GetNetworks() {
+		list = append(list, proto.CloneOf(n))
+	}
+	joins := slices.Clone(req.GetJoinNetworks())
+	for _, left := range req.GetLeaveNetworks() {
+		is := func(n *argonv1.NetworkInterface) bool {
+			return networks.NetworkID(st, n.GetNetworkId()) == networks.NetworkID(st, left)
+		}
+		i := slices.IndexFunc(list, is)
+		if i < 0 {
+			return false, resource.Errorf(resource.ReasonUnsuitable, "%s is not in network %s", resource.Object{Kind: "machine", Name: name}, left).
+				Suggest(resource.Remedy(resource.ActionShow, "machine", name))
+		}
+		if again := slices.IndexFunc(joins, is); again >= 0 { // leaving and rejoining a network gives the interface a new address but keeps its position
+			if m.GetAssignment().GetServerId() == "" {
+				joins[again].Mac = cmp.Or(joins[again].GetMac(), list[i].GetMac())
+			}
+			list[i] = joins[again]
+			joins = slices.Delete(joins, again, again+1)
+			continue
+		}
+		list = slices.Delete(list, i, i+1)
+	}
+	for _, n := range joins {
+		id := networks.NetworkID(st, n.GetNetworkId())
+		if id != "" && slices.ContainsFunc(list, func(has *argonv1.NetworkInterface) bool { return has.GetNetworkId() == id }) {
+			return false, resource.Errorf(resource.ReasonExists, "%s is already in network %s", resource.Object{Kind: "machine", Name: name}, n.GetNetworkId())
+		}
+	}
+	m.Spec.Networks = append(list, joins...)
+	return true, networks.CheckNetworks(name, m.GetSpec().GetNetworks())
+}
+
+// setNetworks joins the machine to the networks in its updated spec.
+func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
+	is, had := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, old.GetSpec().GetNetworks()
+	if len(m.GetSpec().GetNetworks()) == 0 {
+		return resource.Invalidf("%s: no network interfaces (want 1-%d)", is, networks.MaxNetworks)
+	}
+	for _, n := range m.GetSpec().GetNetworks() {
+		n.NetworkId = networks.NetworkID(st, n.GetNetworkId())
+		// An interface that stays in its network keeps its addresses unless others are requested.
+		if i := slices.IndexFunc(had, func(h *argonv1.NetworkInterface) bool { return h.GetNetworkId() == n.GetNetworkId() }); i >= 0 && len(n.GetAddresses()) == 0 {
+			n.Addresses = had[i].GetAddresses()
+		}
+	}
+	if err := networks.CheckMACsFree(st, m.GetMeta().GetName(), m.GetSpec().GetNetworks()); err != nil {
+		return err
+	}
+	if m.GetAssignment().GetServerId() == "" {
+		m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), m.GetSpec().GetNetworks(), had)
+	} else if err := hotplugNetworks(st, m, old); err != nil {
+		return err
+	}
+	// Validate again, because a generated MAC address may duplicate that of another interface.
+	return cmp.Or(networks.CheckNetworks(m.GetMeta().GetName(), m.GetSpec().GetNetworks()), networks.JoinNetworks(st, m), networks.CheckPortsRoutable(st, m), networks.CheckFloatingIPsRoutable(st, m))
+}
+
+// hotplugNetworks gives each changed interface a MAC address that differs from those of the guest's
+// current NICs. The interface is then hot-plugged as a new NIC.
+func hotplugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
+	name, wanted, had := m.GetMeta().GetName(), m.GetSpec().GetNetworks(), old.GetSpec().GetNetworks()
+	is := resource.Object{Kind: "machine", Name: name}
+	if len(had) == 0 { // QEMU chose the MAC address of the only NIC
+		return resource.Errorf(resource.ReasonRunning, "%s: its record lists no NIC, so NICs cannot change while it is running", is).
+			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
+	}
+	var busy []string
+	for _, d := range record.EffectiveHardware(old).GetNetworks() {
+		busy = append(busy, d.GetId())
+	}
+	for i, n := range wanted {
+		before := matchInterface(n, i, had)
+		switch {
+		case i == 0 && before != had[0]:
+			return resource.Errorf(resource.ReasonRunning, "%s: published ports forward to the first NIC, which cannot change while the machine is running", is).
+				Suggest(resource.Remedy(resource.ActionStop, "machine", name))
+		case before != nil:
+			n.Mac, n.Addresses = before.GetMac(), before.GetAddresses()
+		case slices.Contains(busy, n.GetMac()):
+			return resource.Errorf(resource.ReasonRunning, "%s: the guest has not released the NIC with MAC address %s: use another MAC address for the new NIC, or stop the machine", is, n.GetMac())
+		}
+	}
+	m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), wanted, nil, busy...)
+	return checkNetworksReachable(st, m)
+}
+
+// matchInterface returns the existing interface that matches the requested one, or nil if a new NIC
+// is needed. An interface that is in no network is matched by position or by MAC address.
+func matchInterface(requested *argonv1.NetworkInterface, place int, had []*argonv1.NetworkInterface) *argonv1.NetworkInterface {
+	is := func(h *argonv1.NetworkInterface) bool {
+		isNew := func(address string) bool { return !slices.Contains(h.GetAddresses(), address) }
+		return requested.GetNetworkId() == h.GetNetworkId() && !slices.ContainsFunc(requested.GetAddresses(), isNew) &&
+			(requested.GetMac() == "" || requested.GetMac() == h.GetMac())
+	}
+	if place < len(had) && is(had[place]) {
+		return had[place]
+	}
+	if i := slices.IndexFunc(had, is); i >= 0 && requested.GetMac()+requested.GetNetworkId() != "" {
+		return had[i]
+	}
+	return nil
+}
+
+// checkNetworksReachable returns an error if the machine's server cannot reach one of the machine's
+// networks.
+func checkNetworksReachable(st *catalog.State, m *argonv1.Machine) error {
+	s := st.Servers.Get(m.GetAssignment().GetServerId())
+	is, on := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, s.GetMeta().GetName()
+	if record.InNetwork(m) && !record.HasCapability(s, record.CapNetworks) {
+		return resource.Errorf(resource.ReasonUnsuitable, "%s runs on server %s, which does not support networks: check that server's log, or migrate the machine first", is, on)
+	}
+	for _, n := range m.GetSpec().GetNetworks() {
+		if lan := st.Networks.Get(n.GetNetworkId()).GetSpec().GetBridged(); lan != nil && !record.SupportsBridged(s, lan) {
+			return resource.Errorf(resource.ReasonUnsuitable, "%s runs on server %s, which has no %s: migrate it first", is, on, record.BridgedRequirement(lan))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,121 @@
+package machines
+
+import (
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
+	"github.com/argon-cluster/argon/internal/image/seed"
+)
+
+// maxShareMounts limits the number of share mounts of a workload.
+const maxShareMounts = 16
+
+// validSharePath matches the mount paths that need no quoting in fstab(5).
+var validSharePath = regexp.MustCompile(`^(/[A-Za-z0-9_.@+=-]+)+$`)
+
+// CheckSharePath validates the path at which a workload or a server mounts a share.
+func CheckSharePath(is resource.Object, share, at string) error {
+	if clean := path.Clean(at); !validSharePath.MatchString(clean) || len(clean) > 255 {
+		return resource.Invalidf("%s: share %s: invalid mount path %.60q (want an absolute path such as /data, of letters, digits and _.@+=-)", is, share, at)
+	}
+	return nil
+}
+
+// CheckShares validates the share mounts in a spec whose networks are resolved, and cleans their
+// paths. The "taken" argument lists the paths that the workload's other mounts use.
+func CheckShares(st *catalog.State, is resource.Object, s *argonv1.MachineSpec, taken []string) error {
+	if len(s.GetShares()) > maxShareMounts {
+		return resource.Invalidf("%s: too many shares: %d (limit %d)", is, len(s.GetShares()), maxShareMounts)
+	}
+	for _, use := range s.GetShares() {
+		app := sharerecord.Named(st, use.GetName())
+		network := sharerecord.NetworkID(app.GetSpec().GetTemplate())
+		switch {
+		case app == nil:
+			return resource.Errorf(resource.ReasonNotFound, "%s: share %q does not exist", is, use.GetName()).
+				Suggest(resource.Remedy(resource.ActionCreate, "share", use.GetName()))
+		case app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
+			return resource.Errorf(resource.ReasonBeingRemoved, "%s: share %s is being removed", is, use.GetName())
+		case app.GetSubvolume().GetBackupJobId() != "":
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: share %s is still being restored from a backup", is, use.GetName())
+		case app.GetSubvolume() != nil && is.Kind != "machine" && sharerecord.Settings(app).GetRootSquash():
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: share %s has root squash, which a direct mount of CephFS cannot enforce", is, use.GetName())
+		case !slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == network }):
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: share %s is in network %s, and the %s has no NIC there",
+				is, use.GetName(), st.Networks.Get(network).GetMeta().GetName(), is.Kind)
+		case use.GetSeed() && is.Kind == "machine":
+			return resource.Invalidf("%s: share %s: only an app can seed a share", is, use.GetName())
+		case use.GetPath() == "" && is.Kind == "machine":
+			continue
+		}
+		at := path.Clean(use.GetPath())
+		if err := CheckSharePath(is, use.GetName(), use.GetPath()); err != nil {
+			return err
+		}
+		if slices.Contains(taken, at) {
+			return resource.Invalidf("%s: share %s: mount path %s is already in use", is, use.GetName(), at)
+		}
+		use.Path, taken = at, append(taken, at)
+	}
+	return checkNotNested(is, s, taken)
+}
+
+// checkNotNested refuses a container's mount inside a share. Another client of the share could
+// replace the mount point with a symlink. Secret files are exempt, because the setup helper mounts
+// them through a file descriptor.
+func checkNotNested(is resource.Object, s *argonv1.MachineSpec, paths []string) error {
+	if is.Kind == "machine" {
+		return nil
+	}
+	paths = slices.DeleteFunc(slices.Clone(paths), func(p string) bool {
+		return slices.ContainsFunc(s.GetContainer().GetSecrets(), func(use *argonv1.SecretRef) bool { return use.GetPath() == p })
+	})
+	for _, use := range s.GetShares() {
+		if i := slices.IndexFunc(paths, func(p string) bool { return strings.HasPrefix(p, use.GetPath()+"/") }); i >= 0 {
+			return resource.Invalidf("%s: mount path %s is inside share %s, whose other clients could redirect it: mount it elsewhere, and put a symlink in the share", is, paths[i], use.GetName())
+		}
+	}
+	return nil
+}
+
+// GuardShares makes the transaction conflict if a share that the spec uses is removed concurrently.
+func GuardShares(st *catalog.State, s *argonv1.MachineSpec, txn *catalog.Txn) {
+	guardNamed(txn, s.GetShares(), func(name string) proto.Message { return sharerecord.Named(st, name) })
+}
+
+// planShares validates the shares of a machine that is created or changed. old is nil for a new
+// machine.
+func planShares(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
+	is, s := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, m.GetSpec()
+	if err := CheckShares(st, is, s, nil); err != nil {
+		return err
+	}
+	for _, use := range s.GetShares() {
+		mounted := func(had *argonv1.ShareMount) bool {
+			return had.GetName() == use.GetName() && had.GetPath() == use.GetPath()
+		}
+		switch {
+		case use.GetPath() == "":
+		case old != nil && !slices.ContainsFunc(old.GetSpec().GetShares(), mounted):
+			return resource.Errorf(resource.ReasonUnsuitable, "%s exists, and cloud-init mounts shares only at the first boot: grant access to share %s without a path, and mount it in the guest", is, use.GetName())
+		case s.GetContainer() != nil:
+			return resource.Errorf(resource.ReasonUnsuitable, "%s is built from a container image and cannot mount share %s: run the image as an app", is, use.GetName())
+		case seed.SetsMounts(s.GetCloudInit().GetUserData()):
+			return resource.Invalidf("%s: the user data has a mounts key, which would replace the mount of share %s: create the machine without the share, allow it access, and list the share in the user data", is, use.GetName())
+		case s.GetCloudInit() == nil && old == nil:
+			s.CloudInit = &argonv1.CloudInit{Revision: 1}
+		}
+	}
+	if old == nil || !slices.EqualFunc(old.GetSpec().GetShares(), s.GetShares(), func(a, b *argonv1.ShareMount) bool { return proto.Equal(a, b) }) {
+		GuardShares(st, s, txn)
+	}
+	return nil
+}

@@ -1,0 +1,462 @@
+package machines
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/images"
+	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+type machineImport = resource.Stream[argonv1.ImportMachineRequest, argonv1.ImportMachineResponse]
+
+// ImportMachine creates volumes from the uploaded files, on servers that the cluster chooses, and a
+// machine that uses them. Nothing is recorded until all files have been received and verified. If a
+// later step fails or the caller disconnects, the volumes are removed.
+func (s Service) ImportMachine(ctx context.Context, stream machineImport) error {
+	first, err := stream.Receive()
+	if err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	req := first.GetMachine()
+	if req == nil || req.GetImage() != "" || len(req.GetSpec().GetVolumeIds()) > 0 {
+		return resource.Invalidf("the first message of an import must describe the machine, without an image or volumes")
+	}
+	if err := checkImport(ctx, s.Env, req); err != nil {
+		return err
+	}
+	end, err := s.Env.BeginImport(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	report := resource.ThrottleProgress(func(g image.Progress) error {
+		return stream.Send(&argonv1.ImportMachineResponse{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)})
+	})
+	given, err := receiveDisks(ctx, s.Env, stream, req, report)
+	defer func() {
+		for _, g := range given {
+			g.Close()
+		}
+	}()
+	if err != nil {
+		return fmt.Errorf("machine %s: %w", req.GetName(), err)
+	}
+	view, warnings, err := createImportedMachine(ctx, s.Env, s, req, given, report)
+	if err != nil {
+		return err
+	}
+	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", view.GetMachine().GetMeta().GetId(), req.GetName(), "machine-imported", "imported from disk files")
+	return stream.Send(&argonv1.ImportMachineResponse{Phase: "done", Machine: view, Warnings: resource.Texts(warnings), Hints: resource.Actionable(warnings...)})
+}
+
+// checkImport validates an import request in advance, so that a bad request fails before the files
+// are uploaded.
+func checkImport(ctx context.Context, env *resource.Env, req *argonv1.CreateMachineRequest) error {
+	st, err := env.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	if st.Servers.Get(env.ServerID).GetWitness() {
+		return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and has no disks: import on another server", resource.Object{Kind: "server", Name: resource.ServerName(st, env.ServerID)})
+	}
+	if err := resource.CheckName("machine", req.GetName()); err != nil {
+		return err
+	}
+	if err := checkNameFree(st, req.GetName()); err != nil {
+		return err
+	}
+	if v, ok := resource.ByName(&st.Volumes, req.GetName()); ok {
+		return volumes.NameConflict(st, v)
+	}
+	if err := CheckPortsFree(st, req.GetName(), req.GetSpec().GetPorts()); err != nil {
+		return err
+	}
+	_, err = volumes.CheckReplicas(req.GetName(), req.GetReplicas())
+	return err
+}
+
+// receiveDisks receives all files. The caller must close the results, even on error. The machine
+// description in the first OVA fills in the fields that req leaves unset.
+func receiveDisks(ctx context.Context, env *resource.Env, stream machineImport, req *argonv1.CreateMachineRequest, report func(image.Progress)) ([]*image.Received, error) {
+	in := &filesReader{stream: stream}
+	var given []*image.Received
+	disks := 0
+	for {
+		file, err := in.next()
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			return given, err
+		}
+		if file.GetSha256() != "" && !images.SHA256Pattern.MatchString(file.GetSha256()) {
+			return given, resource.Invalidf("invalid SHA-256 checksum %q (want 64 hexadecimal digits)", file.GetSha256())
+		}
+		g, err := env.Images.Receive(ctx, image.Request{
+			Data: in, Format: image.Format(file.GetFormat()), SHA256: file.GetSha256(), Size: int64(min(file.GetSizeBytes(), image.MaxSize)),
+		}, report)
+		if err != nil {
+			return given, fmt.Errorf("%s: %w", file.GetName(), err)
+		}
+		given = append(given, g)
+		if disks += len(g.Disks()); disks > resource.MaxDisks {
+			return given, resource.Invalidf("too many disks: %d (limit %d)", disks, resource.MaxDisks)
+		}
+		applyHints(req, images.MachineHints(g.Hints))
+		inheritNICs(env.CachedState(ctx), req.GetSpec(), g)
+		req.Spec.Model = hardware.Merge(g.Model, req.GetSpec().GetModel())
+		hardware.InheritUUID(req.GetSpec(), g.UUID)
+	}
+	if model := req.GetSpec().GetModel(); disks > hardware.MaxDisks(model) {
+		return given, resource.Invalidf("%d disks do not fit on %s: use another --disk-bus", disks, hardware.Bus(model))
+	}
+	if disks == 0 {
+		return given, resource.Invalidf("at least one disk is required")
+	}
+	return given, nil
+}
+
+// inheritNICs gives an imported machine the NICs that it had on its source system, unless the
+// request specifies NICs.
+func inheritNICs(st *catalog.State, s *argonv1.MachineSpec, g *image.Received) {
+	if n := max(len(g.MACs), int(images.MachineHints(g.Hints).GetNetworks())); len(s.GetNetworks()) == 0 && n > 0 {
+		s.Networks = networks.DefaultInterfaces(st, min(n, networks.MaxNetworks))
+	}
+	if slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetMac() != "" }) {
+		return
+	}
+	for i, mac := range g.MACs[:min(len(g.MACs), len(s.GetNetworks()))] {
+		s.Networks[i].Mac = mac
+	}
+}
+
+// filesReader reads successive files from an import stream.
+type filesReader struct {
+	stream  machineImport
+	rest    []byte
+	after   *argonv1.ImportMachineRequest_File // header of the next file
+	started bool
+}
+
+// next advances to the next file, skipping any unread data of the previous one. It returns io.EOF
+// after the last file.
+func (r *filesReader) next() (*argonv1.ImportMachineRequest_File, error) {
+	if _, err := io.Copy(io.Discard, r); err != nil {
+		return nil, err
+	}
+	if r.after == nil {
+		return nil, io.EOF
+	}
+	file := r.after
+	r.after, r.started = nil, true
+	return file, nil
+}
+
+// Read implements io.Reader for the current file.
+func (r *filesReader) Read(p []byte) (int, error) {
+	for len(r.rest) == 0 {
+		if r.after != nil {
+			return 0, io.EOF
+		}
+		m, err := r.stream.Receive()
+		if err != nil {
+			return 0, resource.UnwrapEOF(err)
+		}
+		switch {
+		case m.GetFile() != nil:
+			r.after = m.GetFile()
+		case m.GetMachine() != nil || !r.started:
+			return 0, resource.Invalidf("invalid import stream (want one machine, then files, each followed by its data)")
+		default:
+			r.rest = m.GetData()
+		}
+	}
+	n := copy(p, r.rest)
+	r.rest = r.rest[n:]
+	return n, nil
+}
+
+// createImportedMachine creates and fills the volumes, and then creates the machine.
+func createImportedMachine(ctx context.Context, env *resource.Env, s Service, req *argonv1.CreateMachineRequest, given []*image.Received, report func(image.Progress)) (*argonv1.MachineView, []*argonv1.Hint, error) {
+	st, err := env.CurrentState(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	warnings := resource.PlainHints(networks.ClearDuplicateMACs(st, req.GetSpec().GetNetworks()))
+	warnings = append(warnings, resource.PlainHints(clearDuplicateUUID(st, req.GetSpec()))...)
+	if m := req.GetSpec().GetModel(); proto.Equal(m, given[0].Model) {
+		warnings = append(warnings, resource.PlainHints(given[0].Notes)...)
+	}
+	disks, err := createVolumes(ctx, env, req, given)
+	if err == nil {
+		err = withAllAttached(ctx, env, disks, nil, func(ctx context.Context, uris []string) error {
+			if err := fillVolumes(ctx, uris, given, report); err != nil {
+				return err
+			}
+			report(image.Progress{Phase: "checking"})
+			if model := req.GetSpec().GetModel(); hardware.IsQEMUPC(model) { // The check knows no other board.
+				warnings = append(warnings, env.BootChecker.Check(ctx, req.GetName(), hardware.Bus(model), uris)...)
+			}
+			return nil
+		})
+	}
+	if err == nil {
+		for _, v := range disks {
+			ctx = resource.Pin(ctx, catalog.KindVolume, v.GetMeta())
+		}
+		req.Spec.VolumeIds, req.Replicas = resource.NamesOf(disks), 0
+		var res *argonv1.CreateMachineResponse
+		if res, err = s.createMachine(ctx, req, true); err == nil {
+			return res.GetMachine(), append(warnings, resource.PlainHints(res.GetWarnings())...), nil
+		}
+	}
+	return nil, nil, errors.Join(err, dropVolumes(ctx, env, disks))
+}
+
+// createVolumes creates one volume for each disk, named after the machine.
+func createVolumes(
+	ctx context.Context, env *resource.Env, req *argonv1.CreateMachineRequest, given []*image.Received,
+) ([]*argonv1.Volume, error) {
+	run, err := volumes.CurrentDaemonRun(ctx, env)
+	if err != nil {
+		return nil, err
+	}
+	var disks []*argonv1.Volume
+	err = env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		disks = nil
+		for _, g := range given {
+			for _, size := range g.Disks() {
+				name := req.GetName()
+				if n := len(disks); n > 0 {
+					name = fmt.Sprintf("%.60s-%d", name, n+1)
+				}
+				want := volumes.CreateOptions{Name: name, Size: volumes.RoundUpMiB(uint64(size)), Replicas: req.GetReplicas(), Storage: req.GetStorage(), Untrusted: true, TemporaryFor: run}
+				v, err := volumes.PlanCreate(env, st, txn, want)
+				if err != nil {
+					return err
+				}
+				disks = append(disks, v)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	bounded, cancel := context.WithTimeout(ctx, volumes.CreateTimeout)
+	defer cancel()
+	_, err = env.Await(bounded, func(st *catalog.State) bool {
+		for _, created := range disks {
+			if v := st.Volumes.Get(created.GetMeta().GetId()); v != nil && !volumes.ReplicasSettled(st, v) {
+				return false
+			}
+		}
+		return true
+	})
+	return disks, err
+}
+
+func fillVolumes(ctx context.Context, uris []string, given []*image.Received, report func(image.Progress)) error {
+	n := 0
+	for _, g := range given {
+		for i := range g.Disks() {
+			if err := g.WriteDisk(ctx, i, uris[n], copying(report)); err != nil {
+				return fmt.Errorf("write disk %d: %w", n+1, err)
+			}
+			n++
+		}
+	}
+	return nil
+}
+
+// copying wraps a progress callback so that a conversion is reported as the "copying" phase.
+func copying(report func(image.Progress)) func(image.Progress) {
+	return func(x image.Progress) { report(image.Progress{Phase: "copying", Done: x.Done, Total: x.Total}) }
+}
+
+// withAttached attaches a volume on this server and runs the callback. The callback's context is
+// canceled if the attachment ends.
+func withAttached(
+	ctx context.Context, env *resource.Env, v *argonv1.Volume, do func(ctx context.Context, uri string) error,
+) error {
+	volume := v.GetMeta().GetName()
+	c, err := env.Volumes.Connect(ctx, v.GetMeta().GetId())
+	if err != nil {
+		return resource.Errorf(resource.ReasonInUse, "connect %s to this server: %w", resource.Object{Kind: "volume", Name: volume}, err)
+	}
+	defer c.Close()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		select {
+		case <-c.Done():
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	err = do(ctx, c.URI())
+	lost := ctx.Err() != nil
+	cancel()
+	<-ended
+	if err != nil && lost && c.Err() != nil {
+		return resource.Errorf(resource.ReasonInterrupted, "%s is no longer attached to this server: %w", resource.Object{Kind: "volume", Name: volume}, c.Err())
+	}
+	return err
+}
+
+// dropVolumes removes the volumes that a failed import created.
+func dropVolumes(ctx context.Context, env *resource.Env, disks []*argonv1.Volume) error {
+	if len(disks) == 0 {
+		return nil
+	}
+	return env.CleanUp(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		for _, created := range disks {
+			if v := st.Volumes.Get(created.GetMeta().GetId()); v != nil && volumes.MachineUsing(st, v) == nil {
+				volumes.PlanRemove(env, st, txn, v)
+			}
+		}
+		return nil
+	})
+}
+
+// warnOfDirectBoot sends a warning if the machine boots a kernel that is not on its disks.
+func warnOfDirectBoot(m *argonv1.Machine, stream resource.Sender[argonv1.ExportMachineResponse]) error {
+	if m.GetSpec().GetDirectBoot() == nil {
+		return nil
+	}
+	const warning = "the export omits the machine's kernel, initrd and kernel command line, and may not boot"
+	return stream.Send(&argonv1.ExportMachineResponse{Phase: "converting", Warnings: []string{warning}})
+}
+
+// ExportMachine streams a stopped machine's disks as one file. If the machine is started during the
+// export, the machine takes over the disks and the export is aborted.
+func (s Service) ExportMachine(ctx context.Context, req *argonv1.ExportMachineRequest, stream resource.Sender[argonv1.ExportMachineResponse]) error {
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	name := req.GetName()
+	m, err := virtualMachine(st, name)
+	if err != nil {
+		return err
+	}
+	if record.Active(m) {
+		return resource.Errorf(resource.ReasonRunning, "%s is running or starting, and only a stopped machine can be exported", resource.Object{Kind: "machine", Name: name}).
+			Suggest(resource.Remedy(resource.ActionStop, "machine", name), resource.Remedy(resource.ActionExportSnapshot, "volume", ""))
+	}
+	ids := onlyDisks(st, record.DesiredDisks(m))
+	if n := int(req.GetDisk()); n > len(ids) {
+		return resource.Invalidf("machine %s has %s, not %d: choose an existing disk number", name, english.Plural(len(ids), "disk", ""), n)
+	} else if n > 0 {
+		ids = ids[n-1 : n]
+	}
+	var disks []*argonv1.Volume
+	for _, id := range ids {
+		if st.Volumes.Get(id) == nil {
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s no longer exists", resource.Object{Kind: "machine", Name: name}, id)
+		}
+		disks = append(disks, st.Volumes.Get(id))
+	}
+	macs := []string{""}
+	if n := m.GetSpec().GetNetworks(); len(n) > 0 {
+		macs = nil
+		for _, nic := range n {
+			macs = append(macs, nic.GetMac())
+		}
+	}
+	about := image.Description{Name: name, MACs: macs, UUID: record.SystemUUID(m), Model: m.GetSpec().GetModel(), Hints: image.Hints{
+		CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()), Firmware: cmp.Or(record.FormatEnum(m.GetSpec().GetFirmware()), "bios"),
+	}}
+	if err := warnOfDirectBoot(m, stream); err != nil {
+		return err
+	}
+	var packed *image.Packed
+	err = withAllAttached(ctx, s.Env, disks, nil, func(ctx context.Context, uris []string) (err error) {
+		var disks []image.Source
+		for i, uri := range uris {
+			disks = append(disks, image.Source{URI: uri, Size: int64(st.Volumes.Get(ids[i]).GetSizeBytes())})
+		}
+		packed, err = s.Env.Images.Pack(ctx, image.Format(req.GetFormat()), about, disks, throttledExport(stream))
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("machine %s: %w", name, err)
+	}
+	defer packed.Close()
+	_, err = packed.WriteTo(&exportWriter{stream: stream, total: packed.Size()})
+	return err
+}
+
+// withAllAttached is like withAttached, for several volumes.
+func withAllAttached(
+	ctx context.Context, env *resource.Env, disks []*argonv1.Volume, before []string,
+	do func(ctx context.Context, uris []string) error,
+) error {
+	if len(disks) == 0 {
+		return do(ctx, before)
+	}
+	return withAttached(ctx, env, disks[0], func(ctx context.Context, uri string) error {
+		return withAllAttached(ctx, env, disks[1:], append(before, uri), do)
+	})
+}
+
+func throttledExport(stream resource.Sender[argonv1.ExportMachineResponse]) func(image.Progress) {
+	var last time.Time
+	return func(g image.Progress) {
+		if time.Since(last) < resource.ProgressInterval {
+			return
+		}
+		last = time.Now()
+		_ = stream.Send(&argonv1.ExportMachineResponse{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)})
+	}
+}
+
+// exportWriter sends written data on an export stream.
+type exportWriter struct {
+	stream      resource.Sender[argonv1.ExportMachineResponse]
+	done, total int64
+}
+
+// Write implements io.Writer.
+func (w *exportWriter) Write(p []byte) (int, error) {
+	sent := 0
+	for sent < len(p) {
+		n := min(len(p)-sent, volumes.ExportChunkSize)
+		w.done += int64(n)
+		err := w.stream.Send(&argonv1.ExportMachineResponse{
+			Phase: "sending", DoneBytes: uint64(w.done), TotalBytes: uint64(w.total), Data: p[sent : sent+n],
+		})
+		if err != nil {
+			return sent, err
+		}
+		sent += n
+	}
+	return sent, nil
+}
+
+// clearDuplicateUUID clears the system UUID of an imported machine if another machine in the project has it.
+func clearDuplicateUUID(st *catalog.State, s *argonv1.MachineSpec) (warnings []string) {
+	if m := machineWithUUID(st, s.GetSystemUuid()); m != nil {
+		s.SystemUuid = ""
+		return []string{fmt.Sprintf("machine %s has the same system UUID: the import gets a new one", m.GetMeta().GetName())}
+	}
+	return nil
+}

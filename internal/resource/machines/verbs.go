@@ -1,0 +1,186 @@
+package machines
+
+import (
+	"context"
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/apiview"
+	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
+)
+
+// This file implements operations on a whole machine: reset, restart and copy.
+
+// ResetMachine performs a hard reset of a machine's guest.
+func (s Service) ResetMachine(ctx context.Context, req *argonv1.ResetMachineRequest) (*argonv1.ResetMachineResponse, error) {
+	m, here, err := findGuest(ctx, s.Env, req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	if isPaused(m) {
+		return nil, pausedError(m)
+	}
+	if !here {
+		var res *argonv1.ResetMachineResponse
+		err := s.Env.CallMachineServer(ctx, m, func(ctx context.Context, machines resource.MachinePeer) (err error) {
+			res, err = machines.ResetMachine(ctx, req)
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		return res, nil
+	}
+	if err := s.Env.Guests.Reset(ctx, m.GetMeta().GetId()); err != nil {
+		return nil, s.Env.GuestError(m, "reset", err)
+	}
+	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", m.GetMeta().GetId(), m.GetMeta().GetName(), "machine-reset", "reset by a user")
+	return &argonv1.ResetMachineResponse{Machine: apiview.Machine(s.Env.CachedState(ctx), m)}, nil
+}
+
+// RestartMachine restarts a machine. It returns once the request is recorded.
+func (s Service) RestartMachine(ctx context.Context, req *argonv1.RestartMachineRequest) (*argonv1.RestartMachineResponse, error) {
+	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
+		name := m.GetMeta().GetName()
+		switch {
+		case record.KeepsMemory(m):
+			return resource.Errorf(resource.ReasonSuspended, "%s is suspended or resuming", resource.Object{Kind: "machine", Name: name}).
+				Suggest(resource.Remedy(resource.ActionResume, "machine", name))
+		case !record.ToRun(m) || m.GetAssignment().GetServerId() == "":
+			return resource.Errorf(resource.ReasonNotRunning, "%s is not running", resource.Object{Kind: "machine", Name: name}).
+				Suggest(resource.Remedy(resource.ActionStart, "machine", name))
+		case m.GetAssignment().GetMigration() != nil:
+			return resource.Errorf(resource.ReasonBusy, "%s is being migrated to server %s; wait for the migration to finish", resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, m.GetAssignment().GetMigration().GetToServerId())).
+				Suggest(resource.Remedy(resource.ActionCancelMigration, "machine", name))
+		case workload.PendingCheckpoint(st, m) != nil:
+			return resource.Errorf(resource.ReasonBusy, "%s: a checkpoint is being taken: wait for it to finish", resource.Object{Kind: "machine", Name: name})
+		case m.GetAssignment().GetMove() == nil:
+			if err := checkPlaceable(s.Env.Ledgers.Of(st), m); err != nil {
+				return err // otherwise the machine would stop and stay stopped
+			}
+			workload.RequestRestart(m.Assignment, s.Env.Now())
+		case !m.GetAssignment().GetMove().GetRestart():
+			return resource.Errorf(resource.ReasonBusy, "%s is leaving its server and will restart on another one", resource.Object{Kind: "machine", Name: name})
+		}
+		m.Run.ForceStop = m.GetRun().GetForceStop() || req.GetForce()
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.RestartMachineResponse{Machine: view}, nil
+}
+
+// CopyMachine snapshots a machine's disks and creates another machine from clones of that snapshot.
+// Unless the copy is linked, the clones are flattened in the background and the snapshot is then
+// removed.
+func (s Service) CopyMachine(ctx context.Context, req *argonv1.CopyMachineRequest) (*argonv1.CopyMachineResponse, error) {
+	source, name := req.GetName(), req.GetCopy()
+	if err := resource.CheckName("machine", name); err != nil {
+		return nil, err
+	}
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkNameFree(st, name); err != nil {
+		return nil, err
+	}
+	if _, err := virtualMachine(st, source); err != nil {
+		return nil, err
+	}
+	snapshot, remove, err := volumes.TemporarySnapshot(ctx, s.Env, s.Freezer, "", source, "copy")
+	if err != nil {
+		return nil, err
+	}
+	defer remove()
+	var made *argonv1.Machine
+	err = s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		made, err = planCopy(s.Env, st, txn, req, snapshot)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if st, err = s.Env.CurrentState(ctx); err != nil {
+		return nil, err
+	}
+	if now := st.Machines.Get(made.GetMeta().GetId()); now != nil {
+		made = now
+	}
+	ports := record.Hint("no ports are published for it", resource.Remedy(resource.ActionPublishPort, "machine", name))
+	notes := []string{
+		fmt.Sprintf("its disks have the same contents as those of %s, including the hostname, machine ID, SSH host keys and static addresses", source),
+		ports.GetText(),
+	}
+	if req.GetLinked() {
+		notes = append(notes, fmt.Sprintf("its disks depend on snapshot %s of the disks of %s, which is kept for as long as they do", snapshot, source))
+	}
+	return &argonv1.CopyMachineResponse{Machine: apiview.Machine(st, made), Notes: notes, Hints: resource.Actionable(ports)}, nil
+}
+
+// planCopy plans the creation of a copy of a machine. The copy's disks are cloned from a snapshot
+// of the source machine's disks.
+func planCopy(env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argonv1.CopyMachineRequest, snapshot string) (*argonv1.Machine, error) {
+	source, err := virtualMachine(st, req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	name := req.GetCopy()
+	if err := checkNameFree(st, name); err != nil {
+		return nil, err
+	}
+	m := &argonv1.Machine{
+		Meta: st.NewMeta(name), Kind: record.KindVM, MachineVersion: source.GetMachineVersion(),
+		Spec:       proto.CloneOf(source.GetSpec()),
+		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
+		Assignment: &argonv1.Assignment{},
+		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(env.Now())},
+	}
+	resource.InheritLabels(m.GetMeta(), source.GetMeta())
+	m.Spec.VolumeIds, m.Spec.Ports, m.Spec.Template, m.Spec.SystemUuid = nil, nil, false, ""
+	GuardSecrets(st, m.GetSpec(), txn)
+	GuardShares(st, m.GetSpec(), txn)
+	if req.GetStopped() {
+		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
+	}
+	m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), networks.CloneInterfaces(source.GetSpec().GetNetworks()), nil)
+	if err := networks.JoinNetworks(st, m); err != nil {
+		return nil, err
+	}
+	for i, id := range record.DesiredDisks(source) {
+		parent := st.Volumes.Get(id)
+		called := name
+		if i > 0 {
+			called = fmt.Sprintf("%.60s-%d", name, i)
+		}
+		from := st
+		if req.GetLinked() {
+			from = volumes.WithSnapshotKept(st, parent, snapshot)
+		}
+		v, err := volumes.PlanCreate(env, from, txn, volumes.CreateOptions{
+			Name: called, Replicas: parent.GetDesiredReplicas(), Machine: m.GetMeta().GetId(),
+			Parent: parent.GetMeta().GetName(), Snapshot: snapshot, Flatten: !req.GetLinked(),
+		})
+		if err != nil {
+			return nil, err
+		}
+		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
+	}
+	txn.Create(m)
+	if err := networks.InheritDenyRules(st, txn, source, m); err != nil {
+		return nil, err
+	}
+	if req.GetStopped() {
+		return m, nil
+	}
+	return m, checkPlaceable(env.Ledgers.Of(st), m)
+}

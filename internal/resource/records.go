@@ -1,0 +1,74 @@
+package resource
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
+)
+
+// ByName looks up a record by name and reports whether it exists.
+func ByName[R comparable](records *catalog.Records[R], name string) (R, bool) {
+	var none R
+	r := catalog.Named(records, name)
+	return r, r != none
+}
+
+func OldestServer(st *catalog.State) *argonv1.Server {
+	for s := range st.Servers.Values() {
+		return s
+	}
+	return nil
+}
+
+// IsKnownEnum reports whether this binary knows the enum value.
+func IsKnownEnum(e protoreflect.Enum) bool {
+	return e.Descriptor().Values().ByNumber(e.Number()) != nil
+}
+
+// namedRecord is a record of any kind that has a name.
+type namedRecord interface{ GetMeta() *argonv1.Meta }
+
+// SortedRecords returns the records of a kind in all projects, sorted by name.
+func SortedRecords[R namedRecord](records *catalog.Records[R]) []R {
+	return SortByName(records.Values())
+}
+
+// SortByName returns the records sorted by name.
+func SortByName[R namedRecord](records iter.Seq[R]) []R {
+	return slices.SortedFunc(records, func(a, b R) int { return cmp.Compare(a.GetMeta().GetName(), b.GetMeta().GetName()) })
+}
+
+func ServerName(st *catalog.State, id string) string {
+	return cmp.Or(st.Servers.Get(id).GetMeta().GetName(), id)
+}
+
+// IsVolumeOn reports whether a server has a replica of a volume, or has it attached.
+func IsVolumeOn(v *argonv1.Volume, serverID string) bool {
+	return v.GetAttachment().GetServerId() == serverID ||
+		slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == serverID })
+}
+
+func NamesOf(volumes []*argonv1.Volume) []string {
+	names := make([]string, len(volumes))
+	for i, v := range volumes {
+		names[i] = v.GetMeta().GetName()
+	}
+	return names
+}
+
+// IsConnected reports whether the volume is attached on a live server for direct access by an API
+// client rather than by a machine.
+func IsConnected(st *catalog.State, v *argonv1.Volume) bool {
+	a := v.GetAttachment()
+	return a.GetConnected() && placement.Alive(st, a.GetServerId())
+}
+
+// GuardAppSpecs makes a transaction conflict with every concurrent change to an app's spec. All such
+// changes write the oldest server's record, as do the transactions that publish a machine's ports.
+func GuardAppSpecs(st *catalog.State, txn *catalog.Txn) { txn.Touch(OldestServer(st)) }

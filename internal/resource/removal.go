@@ -1,0 +1,55 @@
+package resource
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/dustin/go-humanize/english"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// This file implements two safety checks for removals. The first enforces deletion protection. The
+// second requires the caller's confirmation if a removal would also destroy data that the request
+// does not name.
+
+// lossesInMessage is the maximum number of destroyed objects that an error message lists. The
+// error's detail lists all of them.
+const lossesInMessage = 3
+
+// CheckUnprotected refuses to remove a record that has deletion protection.
+func CheckUnprotected(kind string, meta *argonv1.Meta) error {
+	if !meta.GetDeletionProtection() {
+		return nil
+	}
+	return Errorf(ReasonProtected, "%s has deletion protection: turn the protection off first", Object{kind, meta.GetName()})
+}
+
+// SetProtection changes a record's deletion protection, unless protect is nil.
+func SetProtection(meta *argonv1.Meta, protect *bool) {
+	if protect != nil {
+		meta.DeletionProtection = *protect
+	}
+}
+
+// removalRequest is a request in which the caller can confirm that data may be destroyed.
+type removalRequest interface {
+	GetAcceptLoss() bool
+	GetAcceptedLosses() []string
+}
+
+// CheckLosses returns an error if a removal would destroy additional objects, listed in losses, and
+// the caller has not confirmed that.
+func CheckLosses(subject Object, req removalRequest, losses []string) error {
+	unaccepted := func(loss string) bool { return !slices.Contains(req.GetAcceptedLosses(), loss) }
+	if req.GetAcceptLoss() || !slices.ContainsFunc(losses, unaccepted) {
+		return nil
+	}
+	losses = slices.Compact(slices.Sorted(slices.Values(losses)))
+	named := losses
+	if more := len(losses) - lossesInMessage; more > 0 {
+		named = append(losses[:lossesInMessage:lossesInMessage], fmt.Sprintf("%d more", more))
+	}
+	return NewError(&argonv1.ErrorDetail{Reason: ReasonWouldLoseData, Kind: subject.Kind, Name: subject.Name, Losses: losses},
+		fmt.Errorf("removing %s would also destroy %s, and the request does not confirm that data loss", subject, english.WordSeries(named, "and")))
+}

@@ -1,0 +1,185 @@
+package stores
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/google/uuid"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
+	"github.com/argon-cluster/argon/internal/catalog/describe"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/schedule/cephlayout"
+	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
+	"github.com/argon-cluster/argon/internal/volume/ceph/probe"
+)
+
+// CreateStore records a new store after it has checked the disks or the connection.
+func (s Service) CreateStore(ctx context.Context, req *argonv1.CreateStoreRequest) (*argonv1.CreateStoreResponse, error) {
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(checkRequest(req), checkConflicts(st, req)); err != nil {
+		return nil, err
+	}
+	store := &argonv1.Store{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: req.GetName()}, Type: argonv1.VolumeStore_VOLUME_STORE_CEPH}
+	key := req.GetKey()
+	if external := req.GetSpec().GetExternal(); external != nil {
+		var found probe.Cluster
+		found, err = s.testConnection(ctx, req.GetName(), external, key)
+		store.Ceph, store.Status = proto.CloneOf(external), &argonv1.StoreStatus{DaemonAddresses: found.Addresses}
+		store.Ceph.Fsid = found.FSID
+	} else {
+		key, err = deploy.NewKey(), s.planDeployment(ctx, st, store, req.GetSpec())
+	}
+	if err != nil {
+		return nil, err
+	}
+	store.Ceph.KeySecret = cmp.Or(store.GetCeph().GetKeySecret(), "store-"+strings.ToLower(store.GetMeta().GetId()))
+	st, err = s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		// Writing a common record makes concurrent creations conflict.
+		txn.Create(proto.CloneOf(store)).Put(proto.CloneOf(resource.OldestServer(st)))
+		return cmp.Or(checkConflicts(st, req), checkPoolUnused(st, store), s.putKey(ctx, st, txn, store.GetCeph().GetKeySecret(), key))
+	})
+	if err != nil {
+		return nil, err
+	}
+	id := store.GetMeta().GetId()
+	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, catalog.KindStore, id, req.GetName(), "store-created", "created")
+	return &argonv1.CreateStoreResponse{
+		Store: View(st, cmp.Or(st.Stores.Get(id), store)), Warnings: append(storeWarnings(store), clientWarnings(st)...),
+	}, nil
+}
+
+func checkRequest(req *argonv1.CreateStoreRequest) error {
+	name, spec := req.GetName(), req.GetSpec()
+	if err := resource.CheckName(catalog.KindStore, name); err != nil {
+		return err
+	}
+	switch external := spec.GetExternal(); {
+	case name == "mirror" || name == "local":
+		return resource.Invalidf("%s: the name is reserved for a built-in store", subject(name))
+	case spec.GetType() != 0 && spec.GetType() != argonv1.VolumeStore_VOLUME_STORE_CEPH:
+		return resource.Invalidf("%s: invalid type %s (want ceph)", subject(name), record.FormatEnum(spec.GetType()))
+	case (external == nil) == (len(spec.GetDisks()) == 0):
+		return resource.Invalidf("%s: specify either disks or an external Ceph cluster", subject(name))
+	case external == nil && req.GetKey() != "":
+		return resource.Invalidf("%s: a deployed store generates its own key", subject(name))
+	case external != nil && spec.GetReplicas() != 0:
+		return externalReplicasError(name)
+	case external != nil && (req.GetKey() == "") == (external.GetKeySecret() == ""):
+		return resource.Invalidf("%s: specify either a key or a secret that holds the key", subject(name))
+	}
+	return nil
+}
+
+// checkConflicts returns an error if existing records prevent the creation of a store.
+func checkConflicts(st *catalog.State, req *argonv1.CreateStoreRequest) error {
+	name, external := req.GetName(), req.GetSpec().GetExternal()
+	if _, exists := resource.ByName(&st.Stores, name); exists {
+		return resource.AlreadyExists(catalog.KindStore, name)
+	}
+	if other := cephrecord.DeployedStore(st); other != nil && external == nil {
+		return resource.Errorf(resource.ReasonUnsuitable, "%s: a cluster can deploy only one Ceph store: add the disks to store %s", subject(name), other.GetMeta().GetName())
+	}
+	if external == nil {
+		return checkPortsFree(st, name)
+	}
+	key := external.GetKeySecret()
+	if key != "" && (cephrecord.StoreWithKey(st, key) != nil || len(slices.Collect(st.AppsWith(key)))+len(slices.Collect(st.MachinesWith(key))) > 0) {
+		return resource.Errorf(resource.ReasonInUse, "%s: secret %s is used by a workload or another store", subject(name), key)
+	}
+	return nil
+}
+
+// checkPortsFree returns an error if a workload publishes a port that Ceph's daemons need.
+func checkPortsFree(st *catalog.State, store string) error {
+	reserved := cephrecord.Ports()
+	check := func(noun, name string, spec *argonv1.MachineSpec) error {
+		for _, p := range spec.GetPorts() {
+			if !p.GetUdp() && slices.Contains(reserved, uint16(p.GetClusterPort())) {
+				return resource.Errorf(resource.ReasonInUse, "%s: Ceph needs port %d, which %s %s publishes", subject(store), p.GetClusterPort(), noun, name)
+			}
+		}
+		return nil
+	}
+	for app := range st.Apps.Values() { // An app keeps its ports while it has no instance.
+		if err := check(record.AppNoun(app), record.QualifiedName(app), app.GetSpec().GetTemplate()); err != nil {
+			return err
+		}
+	}
+	for m := range st.MachinesPublished() {
+		if err := check(record.Noun(m), record.QualifiedName(m), m.GetSpec()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkPoolUnused returns an error if another store depends on the same pool or daemons.
+func checkPoolUnused(st *catalog.State, s *argonv1.Store) error {
+	for other := range st.Stores.Values() {
+		switch c := other.GetCeph(); {
+		case c.GetFsid() != s.GetCeph().GetFsid():
+		case other.GetDeployment() != nil:
+			return resource.Errorf(resource.ReasonInUse, "%s: this Ceph cluster is the deployed store %s, and cannot be added again", subject(s.GetMeta().GetName()), other.GetMeta().GetName())
+		case c.GetPool() == s.GetCeph().GetPool():
+			return resource.Errorf(resource.ReasonInUse, "%s: pool %s already belongs to store %s", subject(s.GetMeta().GetName()), s.GetCeph().GetPool(), other.GetMeta().GetName())
+		}
+	}
+	return nil
+}
+
+// planDeployment fills in the record of a store that Argon deploys.
+func (s Service) planDeployment(ctx context.Context, st *catalog.State, store *argonv1.Store, spec *argonv1.StoreSpec) error {
+	store.Ceph = &argonv1.CephConnection{Fsid: uuid.NewString(), User: deploy.User, Pool: deploy.Pool, FileSystem: deploy.FileSystem}
+	store.Deployment = &argonv1.CephDeployment{}
+	for _, entry := range spec.GetDisks() {
+		server, path, _ := strings.Cut(entry, ":")
+		if server == "" || path == "" {
+			return resource.Invalidf("invalid disk %q (want SERVER:PATH, such as s1:/dev/sdb)", entry)
+		}
+		disk, err := s.inspect(ctx, st, &argonv1.AddDiskRequest{Store: store.GetMeta().GetName(), Server: server, Path: path})
+		if err != nil {
+			return err
+		}
+		if err := appendDisk(store, disk); err != nil {
+			return err
+		}
+	}
+	store.Deployment.Replicas = cmp.Or(spec.GetReplicas(), uint32(min(resource.MaxReplicas, len(cephlayout.DataServers(st, store)))))
+	cephlayout.AddMonitors(st, store)
+	return CheckReplicas(st, store)
+}
+
+func storeWarnings(s *argonv1.Store) []string {
+	switch d := s.GetDeployment(); {
+	case d == nil:
+		return []string{"from now on, only workloads in bridged networks can connect to this Ceph cluster"}
+	case d.GetReplicas() == 1:
+		return []string{"the store keeps one replica, so the failure of any disk loses data"}
+	case len(d.GetMonitors()) < 3:
+		return []string{"the store has fewer than three monitors, so it is unavailable while a monitor's server is down"}
+	}
+	return nil
+}
+
+func clientWarnings(st *catalog.State) []string {
+	var names []string
+	for _, server := range resource.SortedRecords(&st.Servers) {
+		if record.AcceptsWorkloads(server) && (record.Confined(server) || !record.HasCapability(server, record.CapRBDClient)) {
+			names = append(names, server.GetMeta().GetName())
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{describe.Names("server", names) + " cannot attach the store's volumes, which requires the vote role and the packages ceph-common and qemu-block-extra"}
+}

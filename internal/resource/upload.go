@@ -1,0 +1,86 @@
+package resource
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/image"
+)
+
+// This file has the code that all imports share: reading the data that a caller streams, and
+// reporting progress.
+
+// upload is a message in an import stream. It carries either a header or data.
+type upload[H any] interface {
+	GetHeader() *H
+	GetData() []byte
+}
+
+// UploadReader reads the data that follows the header in an import stream.
+type UploadReader[H any, M upload[H]] struct {
+	Receive func() (M, error)
+	rest    []byte
+}
+
+func (r *UploadReader[H, M]) Read(p []byte) (int, error) {
+	for len(r.rest) == 0 {
+		m, err := r.Receive()
+		if err != nil {
+			return 0, UnwrapEOF(err)
+		}
+		if m.GetHeader() != nil {
+			return 0, Invalidf("import stream has more than one header")
+		}
+		r.rest = m.GetData()
+	}
+	n := copy(p, r.rest)
+	r.rest = r.rest[n:]
+	return n, nil
+}
+
+// UnwrapEOF converts a stream error to an io.Reader error. Connect wraps io.EOF at the end of the
+// request stream, but decompressors compare errors to io.EOF directly.
+func UnwrapEOF(err error) error {
+	if errors.Is(err, io.EOF) {
+		return io.EOF
+	}
+	return err
+}
+
+// ThrottleProgress returns a function that sends import progress on each phase change, and
+// otherwise at most once per ProgressInterval. It ignores send errors, because a broken stream is
+// detected when the data is read.
+func ThrottleProgress(send func(image.Progress) error) func(image.Progress) {
+	var last time.Time
+	var phase string
+	return func(g image.Progress) {
+		if g.Phase == phase && time.Since(last) < ProgressInterval {
+			return
+		}
+		last, phase = time.Now(), g.Phase
+		_ = send(g)
+	}
+}
+
+// ProgressInterval bounds how often an import reports its progress.
+const ProgressInterval = 200 * time.Millisecond
+
+// maxTenantImports limits the concurrent imports of one project on one server. A small compressed file
+// can make each of them hold a decompression window of 128 MiB.
+const maxTenantImports = 8
+
+// BeginImport counts an import toward the project's limit until end is called. Cluster admins have no limit.
+func (env *Env) BeginImport(ctx context.Context) (end func(), err error) {
+	if env.Imports == nil || IsClusterAdmin(ctx, env.CachedState(ctx)) {
+		return func() {}, nil
+	}
+	project := record.ProjectName(ProjectFrom(ctx))
+	if !env.Imports.Acquire(project, 1, maxTenantImports) {
+		return nil, Errorf(ReasonTooMany, "project %s: too many imports in progress on this server (limit %d)",
+			project, maxTenantImports)
+	}
+	return func() { env.Imports.Release(project, 1) }, nil
+}

@@ -1,0 +1,144 @@
+package volumes
+
+import (
+	"cmp"
+	"fmt"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/volume/driver"
+)
+
+// This file changes the replica count of volumes. It only records the desired count. The controller
+// then adds or removes replicas, and removes a replica only while enough other replicas are in
+// sync.
+
+// maxVolumesPerChange is the maximum number of volumes that one request may change, so that the
+// change fits in one catalog transaction.
+const maxVolumesPerChange = 900
+
+// setReplicas sets a volume's replica count. It refuses a count that the volume's placement
+// constraints cannot satisfy.
+func setReplicas(st *catalog.State, v *argonv1.Volume, replicas uint32) error {
+	was := v.GetDesiredReplicas()
+	if err := recordReplicas(v, replicas); err != nil || replicas <= was {
+		return err
+	}
+	return SetStorage(st, v, v.GetStorage())
+}
+
+// recordReplicas is like setReplicas, but does not check that the replicas can be placed. The
+// caller must check that.
+func recordReplicas(v *argonv1.Volume, replicas uint32) error {
+	if _, err := CheckReplicas(v.GetMeta().GetName(), replicas); err != nil || replicas == v.GetDesiredReplicas() {
+		return err
+	}
+	if err := requireCapability(v, driver.Of(v).Replication, "change the replica count"); err != nil {
+		return err
+	}
+	v.DesiredReplicas = replicas
+	return nil
+}
+
+// replicaWarnings warns of a replica count that exceeds the number of storage servers.
+func replicaWarnings(st *catalog.State, v *argonv1.Volume) []string {
+	servers := 0
+	for s := range st.Servers.Values() {
+		if record.AcceptsData(s) {
+			servers++
+		}
+	}
+	if servers >= int(v.GetDesiredReplicas()) {
+		return nil
+	}
+	return []string{fmt.Sprintf("volume %s needs %d servers for its replicas and has %d: it stays degraded until more servers join",
+		v.GetMeta().GetName(), v.GetDesiredReplicas(), servers)}
+}
+
+// SetMachineReplicas sets the replica count of the volumes that were created with a machine, and of
+// the memory volumes of its checkpoints.
+func SetMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
+	if req.GetReplicas() == 0 {
+		return nil
+	}
+	id, name := m.GetMeta().GetId(), m.GetMeta().GetName()
+	if len(req.GetAttach())+len(req.GetDetach()) > 0 {
+		return resource.Invalidf("machine %s: change the replica count and the attached disks in separate requests", name)
+	}
+	var own []*argonv1.Volume
+	for _, volumeID := range m.GetSpec().GetVolumeIds() {
+		if v := st.Volumes.Get(volumeID); v.GetOwnerMachineId() == id && driver.Of(v).Replication {
+			own = append(own, v)
+		}
+	}
+	for c := range st.CheckpointsOf(id) {
+		if v := st.Volumes.Get(c.GetMemoryVolumeId()); v != nil && driver.Of(v).Replication {
+			own = append(own, v)
+		}
+	}
+	if len(own) == 0 {
+		return resource.Errorf(resource.ReasonUnsuitable, "%s has no replicated volume that was created with it", resource.Object{Kind: "machine", Name: name}).
+			Suggest(resource.RemedyWith(resource.ActionUpdate, "volume", "", "replicas"))
+	}
+	changed := Drafts{}
+	if err := changed.setReplicas(st, own, req.GetReplicas()); err != nil {
+		return err
+	}
+	changed.Put(txn)
+	return nil
+}
+
+// SetAppReplicas updates the replica counts of an app's existing volumes when the app's spec
+// changes. It applies a count only if the count differs between the old and the new spec. An
+// unrelated update therefore does not undo `argon volume set`.
+func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App) error {
+	changed := Drafts{}
+	for _, want := range appplan.DistinctVolumes(next.GetSpec().GetVolumes()) {
+		i := appplan.IndexOfVolume(old.GetSpec().GetVolumes(), want)
+		if i < 0 || want.GetReplicas() == 0 || want.GetReplicas() == old.GetSpec().GetVolumes()[i].GetReplicas() {
+			continue
+		}
+		if err := changed.setReplicas(st, appVolumesOf(st, old, want), want.GetReplicas()); err != nil {
+			return err
+		}
+	}
+	if len(changed) > maxVolumesPerChange {
+		return resource.Errorf(resource.ReasonTooMany, "%s: cannot change the replica count of %d volumes at once (limit %d); change some volumes individually first",
+			resource.Object{Kind: "app", Name: old.GetMeta().GetName()}, len(changed), maxVolumesPerChange).
+			Suggest(resource.RemedyWith(resource.ActionUpdate, "volume", "", "replicas"))
+	}
+	changed.Put(txn)
+	return nil
+}
+
+// appVolumesOf returns the volumes that have been created for an app's instances from one volume
+// entry in the app's spec.
+func appVolumesOf(st *catalog.State, app *argonv1.App, entry *argonv1.AppVolume) (found []*argonv1.Volume) {
+	last := cmp.Or(app.GetSpec().GetInstances(), 1)
+	for m := range st.InstancesOf(app.GetMeta().GetId()) {
+		last = max(last, m.GetInstanceOf().GetNumber())
+	}
+	for n := range last {
+		if v, ok := resource.ByName(&st.Volumes, appplan.VolumeName(entry, n+1)); ok {
+			found = append(found, v)
+		}
+	}
+	return found
+}
+
+// setReplicas sets the replica count of the given volumes, and stores the modified records in d. It
+// skips volumes that already have that count.
+func (d Drafts) setReplicas(st *catalog.State, volumes []*argonv1.Volume, replicas uint32) error {
+	for _, v := range volumes {
+		if v.GetRemoving() || v.GetDesiredReplicas() == replicas {
+			continue
+		}
+		if err := setReplicas(st, d.of(v), replicas); err != nil {
+			return err
+		}
+	}
+	return nil
+}

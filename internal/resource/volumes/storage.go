@@ -1,0 +1,164 @@
+package volumes
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/dustin/go-humanize/english"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/apiview"
+	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
+)
+
+// This file manages the placement constraints of volumes.
+
+// SetVolume updates a volume's name, labels, deletion protection, replica count and placement
+// constraints. It also starts and cancels moves to another store.
+func (s Service) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) {
+	id, err := changeVolumes(ctx, s.Env, req, func(st *catalog.State, v *argonv1.Volume, others Drafts) error {
+		if err := CheckImportComplete(v); err != nil { // A failed import must be able to remove its volume.
+			return err
+		}
+		if err := cmp.Or(rename(st, v, req.GetNewName()), resource.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels())); err != nil {
+			return err
+		}
+		resource.SetProtection(v.GetMeta(), req.DeletionProtection)
+		if req.GetAllowDamage() {
+			if err := allowDamage(v); err != nil {
+				return err
+			}
+		}
+		if requestsMove(v, req) {
+			return planMove(st, v, req, s.Env.Now())
+		}
+		replicas := cmp.Or(req.GetReplicas(), v.GetDesiredReplicas())
+		setsOthers := req.GetNewName() != "" || req.DeletionProtection != nil || req.GetReplicas() != 0 || req.GetAllowDamage() ||
+			len(req.GetLabels())+len(req.GetRemoveLabels()) > 0
+		if req.GetStorage() == nil && setsOthers {
+			return setReplicas(st, v, replicas)
+		}
+		if err := recordReplicas(v, replicas); err != nil {
+			return err
+		}
+		return planStorage(st, v, driver.Constraints(req.GetStorage()), others)
+	})
+	if err != nil {
+		return nil, err
+	}
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	v := st.Volumes.Get(id)
+	return &argonv1.SetVolumeResponse{Volume: apiview.Volume(st, v), Warnings: replicaWarnings(st, v)}, nil
+}
+
+// SetStorage sets a volume's placement constraints. It fails if too few servers satisfy them.
+func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) error {
+	if v.Storage = nil; proto.Size(want) == 0 {
+		return nil
+	}
+	is, suit, classes := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, 0, map[string]bool{"": true}
+	for s := range st.Servers.Values() {
+		for _, d := range s.GetDisks() {
+			classes[d.GetClass()] = true
+		}
+		if record.HasRole(s, record.RoleStore) && record.MayHold(s, want) && record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.AcceptsReplicas(d, want) }) {
+			suit++
+		}
+	}
+	switch {
+	case !classes[want.GetClass()]:
+		return resource.Errorf(resource.ReasonInvalid, "%s: no disk has class %.60q", is, want.GetClass()).
+			Suggest(resource.Remedy(resource.ActionList, "disk", ""))
+	case suit < int(v.GetDesiredReplicas()):
+		return resource.Errorf(resource.ReasonNoCapacity, "%s needs %s with the requested labels and disk class, but the cluster has %d",
+			is, english.Plural(int(v.GetDesiredReplicas()), "server", ""), suit).
+			Suggest(resource.Remedy(resource.ActionList, "disk", ""))
+	}
+	v.Storage = want
+	const what = "set placement constraints"
+	return cmp.Or(checkNotMoving(v, what), requireCapability(v, driver.Of(v).DataDisks, what))
+}
+
+// planStorage changes a volume's placement constraints. It fails if the volume's replicas could not
+// be moved to satisfy the new constraints. Derived volumes, such as clones, inherit the change.
+// Their modified records are added to the Drafts argument.
+func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, others Drafts) error {
+	was := v.GetStorage().GetServerLabels()
+	if err := SetStorage(st, v, want); err != nil {
+		return err
+	}
+	is, after := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, st.Clone()
+	for _, descendant := range descendants(st, v) {
+		next, own := inheritStorage(descendant.GetStorage(), was, want.GetServerLabels())
+		if own != "" {
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s shares its data and is constrained to %s: change that constraint first, or remove that volume", is, descendant.GetMeta().GetName(), own)
+		}
+		if maps.Equal(next.GetServerLabels(), descendant.GetStorage().GetServerLabels()) {
+			continue
+		}
+		if err := SetStorage(st, others.of(descendant), next); err != nil {
+			return fmt.Errorf("%s: cannot apply the placement to its clones, which must move with it: %w", is, err)
+		}
+		after.Volumes.Put(descendant.GetMeta().GetId(), others.of(descendant))
+	}
+	if why := driver.CloneBlocker(after, v); why != nil {
+		return resource.Errorf(resource.ReasonInUse, "%s: %s", is, why.GetText()).Suggest(why.GetRemedies()...)
+	}
+	return nil
+}
+
+// descendants returns the volumes that contain v's data: its clones, their clones recursively, and
+// the memory volumes of their checkpoints.
+func descendants(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume) {
+	id := v.GetMeta().GetId()
+	for c := range st.CheckpointsWith(id) {
+		if memory := st.Volumes.Get(c.GetMemoryVolumeId()); memory != nil && c.GetMemoryVolumeId() != id && !memory.GetRemoving() {
+			found = append(found, memory)
+		}
+	}
+	for _, clone := range lineage.Clones(st, id, 0) {
+		found = append(append(found, clone), descendants(st, clone)...)
+	}
+	return found
+}
+
+// inheritStorage returns the new placement constraints of a derived volume, such as a clone. It is
+// called when the server labels that the source volume requires have changed. The two maps hold the
+// source's old and new labels.
+//
+// No label is removed from the derived volume, because a user may have set the label there
+// explicitly. If such a label conflicts with a new label, the second result holds the conflicting
+// label as key=value.
+func inheritStorage(has *argonv1.Storage, was, now map[string]string) (next *argonv1.Storage, own string) {
+	next = &argonv1.Storage{ServerLabels: map[string]string{}}
+	proto.Merge(next, has)
+	for _, key := range slices.Sorted(maps.Keys(now)) {
+		switch value, ok := next.GetServerLabels()[key]; {
+		case !ok || value == was[key]:
+			next.ServerLabels[key] = now[key]
+		case value != now[key] && was[key] != now[key]:
+			return nil, key + "=" + value
+		}
+	}
+	return next, ""
+}
+
+// allowDamage lets a live restore finish although its backup is damaged.
+func allowDamage(v *argonv1.Volume) error {
+	if !v.GetRestore().GetDamaged() || v.GetBackupJobId() != "" {
+		return resource.Errorf(resource.ReasonUnsuitable, "volume %s has no live restore that is waiting for damaged data", v.GetMeta().GetName())
+	}
+	v.Restore.AllowDamage = true
+	return nil
+}

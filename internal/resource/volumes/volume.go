@@ -1,0 +1,596 @@
+package volumes
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/apiview"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/lineage"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
+)
+
+// CreateTimeout bounds how long CreateVolume waits for replicas to be created.
+const CreateTimeout = 10 * time.Minute
+
+// Service implements the operations on volumes and their replicas.
+type Service struct {
+	Env *resource.Env
+	// Freezer freezes guest file systems. All operations of a server must share it.
+	Freezer *Freezer
+}
+
+func (s Service) CreateVolume(ctx context.Context, req *argonv1.CreateVolumeRequest) (*argonv1.CreateVolumeResponse, error) {
+	if req.GetTrust() && !resource.IsClusterAdmin(ctx, s.Env.CachedState(ctx)) {
+		return nil, resource.Errorf(resource.ReasonNotAllowed, "volume %s: only a cluster admin may trust a volume, because servers then mount its file system", req.GetName())
+	}
+	meta := &argonv1.Meta{Name: req.GetName()}
+	if err := cmp.Or(resource.CheckName("volume", req.GetName()), resource.SetLabels("volume", meta, req.GetLabels(), nil)); err != nil {
+		return nil, err
+	}
+	var v *argonv1.Volume
+	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+		v, err = PlanCreate(s.Env, st, txn, CreateOptions{
+			Name: req.GetName(), Size: req.GetSizeBytes(), Replicas: req.GetReplicas(),
+			Image: req.GetImage(), Parent: req.GetSnapshotVolume(), Snapshot: req.GetSnapshot(), trust: req.GetTrust(),
+			Store: req.GetStore(), server: req.GetOn(), labels: meta.GetLabels(), Storage: req.GetStorage(),
+			protected: req.GetDeletionProtection(),
+		})
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return s.awaitCreated(ctx, v.GetMeta())
+}
+
+// awaitCreated waits up to CreateTimeout for the replicas of a new volume, and returns the volume.
+func (s Service) awaitCreated(ctx context.Context, meta *argonv1.Meta) (*argonv1.CreateVolumeResponse, error) {
+	id, name := meta.GetId(), meta.GetName()
+	bounded, cancel := context.WithTimeout(ctx, CreateTimeout)
+	defer cancel()
+	st, err := s.Env.Await(bounded, func(st *catalog.State) bool {
+		v := st.Volumes.Get(id)
+		return v == nil || ReplicasSettled(st, v)
+	})
+	if err != nil && (st == nil || ctx.Err() != nil) {
+		return nil, err
+	}
+	v := st.Volumes.Get(id)
+	if v == nil {
+		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while it was being created", resource.Object{Kind: "volume", Name: name})
+	}
+	return &argonv1.CreateVolumeResponse{Volume: apiview.Volume(st, v), Warnings: MissingReplicaWarnings(st, v)}, nil
+}
+
+// CreateOptions describes a volume to create.
+type CreateOptions struct {
+	Name     string
+	Size     uint64
+	Replicas uint32
+	// Image, or Parent and Snapshot, name the source to clone.
+	Image            string
+	Parent, Snapshot string
+	labels           map[string]string
+	// The trust field is set if the operator allows servers to mount the clone for containers. The
+	// Untrusted field is set if an import or a machine is about to write to the volume.
+	trust, Untrusted bool
+	protected        bool
+	// Flatten makes a clone copy its base in the background.
+	Flatten bool
+	// TemporaryFor identifies the daemon process that is importing data into the volume. It is nil
+	// if the volume is not being imported.
+	TemporaryFor *argonv1.DaemonRun
+	// Restore names the backup with which the job BackupJob fills the volume.
+	Restore   *argonv1.VolumeRestore
+	BackupJob string
+	// Machine is the ID of the owning machine. The volume is created and removed with it.
+	Machine   string
+	Store     argonv1.VolumeStore
+	storeName string           // set by selectStore
+	server    string           // server for a local volume; empty means any
+	Medium    argonv1.Medium   // a snapshot clone inherits its parent's medium
+	Storage   *argonv1.Storage // a snapshot clone inherits unset constraints
+}
+
+// PlanCreate adds a new volume to txn and places as many of its replicas as there are eligible
+// servers.
+func PlanCreate(env *resource.Env, st *catalog.State, txn *catalog.Txn, want CreateOptions) (*argonv1.Volume, error) {
+	if _, known := driver.Lookup(want.Store); !known {
+		return nil, resource.Invalidf("volume %s: unknown store %s", want.Name, want.Store)
+	}
+	if err := selectStore(st, txn, &want); err != nil {
+		return nil, err
+	}
+	store, _ := driver.Lookup(want.Store)
+	return planCreate(env, st, txn, store, want)
+}
+
+// planCreate is like PlanCreate, but takes the store's driver as an argument.
+func planCreate(env *resource.Env, st *catalog.State, txn *catalog.Txn, store driver.Driver, want CreateOptions) (*argonv1.Volume, error) {
+	if old, ok := resource.ByName(&st.Volumes, want.Name); ok {
+		if want.Machine != "" {
+			return nil, NameConflict(st, old)
+		}
+		return nil, resource.AlreadyExists("volume", want.Name)
+	}
+	never, err := checkStore(st, store, &want)
+	if err != nil {
+		return nil, err
+	}
+	from, err := baseOf(st, txn, want)
+	if err != nil {
+		return nil, err
+	}
+	size, err := checkVolumeSize(want.Name, want.Size, from)
+	if err != nil {
+		return nil, err
+	}
+	replicas, err := CheckReplicas(want.Name, want.Replicas)
+	if err != nil {
+		return nil, err
+	}
+	v := &argonv1.Volume{
+		Meta:            &argonv1.Meta{Id: catalog.NewID(), Project: st.Project(), Name: want.Name, Labels: want.labels, DeletionProtection: want.protected},
+		SizeBytes:       size,
+		DesiredReplicas: replicas,
+		ImageId:         from.base.GetImageId(),
+		Base:            from.base,
+		NextReplicaId:   1,
+		OwnerMachineId:  want.Machine,
+		Store:           want.Store,
+		StoreName:       want.storeName,
+		Medium:          want.Medium,
+		TemporaryFor:    want.TemporaryFor,
+		Restore:         want.Restore,
+		BackupJobId:     want.BackupJob,
+	}
+	if want.Flatten {
+		v.Base.Flattening = true
+	}
+	if v.Trust, err = initialTrust(st, want); err != nil {
+		return nil, err
+	}
+	if want.Medium == argonv1.Medium_MEDIUM_FLOPPY {
+		v.FloppyBytes = from.size
+	}
+	if parent, ok := resource.ByName(&st.Volumes, want.Parent); ok {
+		v.Medium, v.FloppyBytes, v.Storage = parent.GetMedium(), parent.GetFloppyBytes(), parent.GetStorage()
+	}
+	if proto.Size(want.Storage) > 0 {
+		both := &argonv1.Storage{}
+		proto.Merge(both, v.GetStorage())
+		proto.Merge(both, want.Storage)
+		if err := SetStorage(st, v, both); err != nil {
+			return nil, err
+		}
+	}
+	return v, placeVolume(env, st, txn, store, v, never)
+}
+
+// placeVolume asks the store's driver to choose servers for a new volume. A clone's replicas start
+// on servers that have its base snapshot, and may move later.
+func placeVolume(env *resource.Env, st *catalog.State, txn *catalog.Txn, store driver.Driver, v *argonv1.Volume, never []string) error {
+	choose := func() ([]string, error) {
+		want := placement.AdditionalReplicas(st, v, int(v.GetDesiredReplicas()))
+		if want.Never, want.OnlyMain = never, !store.Capabilities().DataDisks; record.OnlyInParent(v) {
+			want.OnlyNear, want.Storage = true, nil
+		}
+		return env.Ledgers.Of(st).PlaceReplicas(want)
+	}
+	if err := store.Place(v, choose, env.Now()); err != nil {
+		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, err)
+	}
+	txn.Create(v)
+	return nil
+}
+
+// checkStore rejects options that the volume's store does not support, and fills in defaults. It
+// returns the servers to exclude from placement.
+func checkStore(st *catalog.State, store driver.Driver, want *CreateOptions) (never []string, err error) {
+	caps, name := store.Capabilities(), store.Description().Name
+	switch {
+	case !caps.Local && want.server != "":
+		return nil, resource.Invalidf("volume %s: a server can be specified only for a local volume; replicas are placed automatically", want.Name)
+	case !caps.Replication && want.Replicas > 1:
+		return nil, resource.Invalidf("volume %s: a %s volume cannot be replicated: omit --replicas or --store %s", want.Name, name, name)
+	case !caps.Clones && (want.Image != "" || want.Snapshot != ""):
+		return nil, resource.Invalidf("volume %s: a %s volume cannot be cloned from an image or snapshot: omit the source or --store %s", want.Name, name, name)
+	case !caps.Local:
+		return nil, nil
+	}
+	want.Replicas = 1
+	if want.server == "" {
+		return nil, nil
+	}
+	home, ok := resource.ByName(&st.Servers, want.server)
+	switch {
+	case !ok:
+		return nil, resource.NotFound("server", want.server)
+	case !placement.CanStoreData(st, home.GetMeta().GetId()):
+		return nil, resource.Errorf(resource.ReasonUnsuitable, "volume %s: %s cannot store volumes because it is down, drained or a witness", want.Name, resource.Object{Kind: "server", Name: want.server})
+	}
+	for id := range st.Servers.All() {
+		if id != home.GetMeta().GetId() {
+			never = append(never, id)
+		}
+	}
+	return never, nil
+}
+
+// requireCapability returns an error if the volume's store lacks a capability, as indicated by the
+// supported flag. The last argument names the attempted operation for the error message.
+func requireCapability(v *argonv1.Volume, supported bool, what string) error {
+	if !supported {
+		store := driver.For(v).Description()
+		return resource.Errorf(resource.ReasonUnsuitable, "%s: %s is a %s volume, which %s", what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, store.Name, store.Limits)
+	}
+	return nil
+}
+
+// NameConflict returns the error to report when a machine's new disk would have the same name as
+// the existing volume v.
+func NameConflict(st *catalog.State, v *argonv1.Volume) error {
+	name := v.GetMeta().GetName()
+	detail := &argonv1.ErrorDetail{Reason: resource.ReasonExists, Kind: "volume", Name: name}
+	if m := MachineUsing(st, v); m != nil {
+		return resource.NewError(detail, fmt.Errorf("volume %q already exists as a disk of %s: choose another name", name, DescribeOwner(m)))
+	}
+	return resource.NewError(detail, fmt.Errorf("volume %q already exists and is not attached to a machine; use it with --volume %s, choose another name, or remove it", name, name)).
+		Suggest(resource.Remedy(resource.ActionRemove, "volume", name))
+}
+
+// cloneSource is the image or snapshot that a volume is cloned from.
+type cloneSource struct {
+	base *argonv1.Base
+	// The what field describes the clone source in words, and size is the source's size in bytes.
+	// Both are zero if there is no source.
+	what string
+	size uint64
+}
+
+// baseOf resolves the clone source of a new volume. It adds the source to txn so that the source
+// cannot be removed before the commit.
+func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSource, error) {
+	switch {
+	case want.Image != "" && want.Snapshot != "":
+		return cloneSource{}, resource.Invalidf("volume %s: specify an image or a snapshot, not both", want.Name)
+	case (want.Parent == "") != (want.Snapshot == ""):
+		return cloneSource{}, resource.Invalidf("volume %s: specify the snapshot as VOLUME/SNAPSHOT", want.Name)
+	case want.Image != "":
+		i, ok := resource.ByName(&st.Images, want.Image)
+		if !ok {
+			return cloneSource{}, resource.NotFound("image", want.Image)
+		}
+		if i.GetRemoving() {
+			return cloneSource{}, resource.Errorf(resource.ReasonBeingRemoved, "%s: image %s is being removed", resource.Object{Kind: "volume", Name: want.Name}, want.Image)
+		}
+		if format := image.Format(i.GetSourceFormat()); format.IsBootFile() {
+			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable, "%s: image %s is not a disk image: use it with --%s", resource.Object{Kind: "volume", Name: want.Name}, want.Image, format)
+		}
+		if i.GetSourceFormat() == string(image.App) {
+			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable, "%s: image %s is an app image, not a disk image", resource.Object{Kind: "volume", Name: want.Name}, want.Image).
+				Suggest(resource.Remedy(resource.ActionRunAppImage, "app", ""), resource.Remedy(resource.ActionRunAppImage, "machine", ""))
+		}
+		if size := i.GetSizeBytes(); want.Medium == argonv1.Medium_MEDIUM_FLOPPY && (size > maxFloppy || size%512 != 0) {
+			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable, "%s: image %s (%s) is not a floppy image (want whole sectors, at most 2,880 KiB)", resource.Object{Kind: "volume", Name: want.Name}, want.Image, humanize.IBytes(size))
+		}
+		if isCD := i.GetSourceFormat() == string(image.ISO); isCD != (want.Medium == argonv1.Medium_MEDIUM_CD) {
+			if isCD {
+				return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable, "%s: image %s is a CD image, not a disk image: attach it with --cdrom %s", resource.Object{Kind: "volume", Name: want.Name}, want.Image, want.Image)
+			}
+			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable, "%s: image %s is a disk image, not a CD image: use an image imported from an ISO file", resource.Object{Kind: "volume", Name: want.Name}, want.Image)
+		}
+		txn.Touch(i) // A machine can use one image for several volumes.
+		return cloneSource{&argonv1.Base{ImageId: i.GetMeta().GetId()}, "image " + want.Image, i.GetSizeBytes()}, nil
+	case want.Snapshot != "":
+		parent, s, err := findSnapshot(st, want.Parent, want.Snapshot)
+		if err != nil {
+			return cloneSource{}, err
+		}
+		if err := checkSnapshotUsable(parent, s); err != nil {
+			return cloneSource{}, err
+		}
+		txn.Put(proto.CloneOf(parent))
+		base := &argonv1.Base{VolumeId: parent.GetMeta().GetId(), SnapshotId: s.GetId()}
+		return cloneSource{base, "snapshot " + want.Parent + "/" + want.Snapshot, s.GetSizeBytes()}, nil
+	}
+	return cloneSource{}, nil
+}
+
+// ReplicasSettled reports whether a new volume has no more replicas to wait for. Replicas on
+// servers that are down are not waited for.
+func ReplicasSettled(st *catalog.State, v *argonv1.Volume) bool { return driver.For(v).Created(st, v) }
+
+// MissingReplicaWarnings returns warnings about the replicas of a new volume that have not been
+// created.
+func MissingReplicaWarnings(st *catalog.State, v *argonv1.Volume) []string {
+	return append(driver.For(v).CreationWarnings(st, v), overcommitWarnings(st, v)...)
+}
+
+// overcommitWarnings warns if a thin-provisioned volume would not fit when fully written.
+func overcommitWarnings(st *catalog.State, v *argonv1.Volume) []string {
+	for _, r := range v.GetReplicas() {
+		if st.Servers.Get(r.GetServerId()) == nil {
+			continue
+		}
+		if free := placement.Free(st, r.GetServerId()).GetDiskBytes(); free < v.GetSizeBytes() {
+			return []string{fmt.Sprintf("volume %s can grow to %s, but server %s has only %s free: writes will block if its disk fills up",
+				v.GetMeta().GetName(), humanize.IBytes(v.GetSizeBytes()), resource.ServerName(st, r.GetServerId()), humanize.IBytes(free))}
+		}
+	}
+	return nil
+}
+
+func (s Service) ListVolumes(ctx context.Context, req *argonv1.ListVolumesRequest) (*argonv1.ListVolumesResponse, error) {
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	server, err := resource.ServerID(st, req.GetServer())
+	if err != nil {
+		return nil, err
+	}
+	machine, err := resource.MachineID(st, req.GetMachine())
+	if err != nil {
+		return nil, err
+	}
+	visible := resource.CallerScope(ctx, st)
+	list, next, err := resource.Page(req, resource.ByNames(&st.Volumes, req.GetNamePrefix()), func(v *argonv1.Volume) bool {
+		health, _ := apiview.VolumeHealth(st, v)
+		return visible.HasVolume(v) && (v.GetCheckpointId() == "" || req.GetAll()) && (server == "" || resource.IsVolumeOn(v, server)) &&
+			(machine == "" || MachineUsing(st, v).GetMeta().GetId() == machine) && resource.MatchesAny(health, req.GetHealths())
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &argonv1.ListVolumesResponse{Volumes: resource.MapViews(st, list, apiview.Volume), NextPageToken: next}, nil
+}
+
+func (s Service) GetVolume(ctx context.Context, req *argonv1.GetVolumeRequest) (*argonv1.GetVolumeResponse, error) {
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	v, ok := resource.ByName(&st.Volumes, req.GetName())
+	if !ok {
+		return nil, resource.NotFound("volume", req.GetName())
+	}
+	return &argonv1.GetVolumeResponse{Volume: apiview.Volume(st, v)}, nil
+}
+
+func (s Service) RemoveVolume(ctx context.Context, req *argonv1.RemoveVolumeRequest) (*argonv1.RemoveVolumeResponse, error) {
+	name, id := req.GetName(), ""
+	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		v, ok := resource.ByName(&st.Volumes, name)
+		if !ok {
+			return resource.NotFound("volume", name)
+		}
+		if id = v.GetMeta().GetId(); v.GetRemoving() {
+			return nil // removal is already in progress; just wait for it
+		}
+		if err := resource.CheckRevision("volume", v.GetMeta(), req); err != nil {
+			return err
+		}
+		if err := CheckUnused(st, v, "cannot remove"); err != nil {
+			return err
+		}
+		if err := PlanRemove(s.Env, st, txn, v); err != nil {
+			return err
+		}
+		losses := append(VolumeLosses(st, v), instanceLosses(st, name)...)
+		return resource.CheckLosses(resource.Object{Kind: "volume", Name: name}, req, losses)
+	})
+	if err != nil {
+		return nil, err
+	}
+	st, err := s.Env.Await(ctx, func(st *catalog.State) bool { return IsRemoved(st, id) })
+	if err != nil {
+		return nil, err
+	}
+	if problem := driver.ImageProblem(st.Volumes.Get(id)); problem != "" {
+		return nil, resource.Errorf(resource.ReasonInterrupted, "the removal of %s continues in the background: %s", resource.Object{Kind: "volume", Name: name}, problem)
+	}
+	return &argonv1.RemoveVolumeResponse{}, nil
+}
+
+// PlanRemove marks a volume for removal. It fails if the volume is protected or has clones.
+func PlanRemove(env *resource.Env, st *catalog.State, txn *catalog.Txn, v *argonv1.Volume) error {
+	if err := resource.CheckUnprotected("volume", v.GetMeta()); err != nil {
+		return err
+	}
+	if clones := lineage.Clones(st, v.GetMeta().GetId(), 0); len(clones) > 0 {
+		return resource.Errorf(resource.ReasonInUse, "%s based on snapshots of %s and must be removed or flattened first", lineage.DescribeClones(clones), resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}).
+			Suggest(resource.Remedy(resource.ActionFlatten, "volume", clones[0].GetMeta().GetName()))
+	}
+	v = proto.CloneOf(v)
+	v.Removing = true
+	txn.Put(v)
+	return nil
+}
+
+// IsRemoved reports whether the volume is gone, or all of its remaining replicas await removal on
+// servers that are down. An RBD image whose deletion fails is not waited for either.
+func IsRemoved(st *catalog.State, id string) bool {
+	v := st.Volumes.Get(id)
+	if v == nil {
+		return true
+	}
+	left := len(v.GetRbdImages())
+	for _, i := range v.GetRbdImages() {
+		if i.GetState() != record.RBDRemoving || i.GetProblem() == "" && v.GetMaintenanceServerId() != "" {
+			return false
+		}
+	}
+	for _, r := range v.GetReplicas() {
+		if !record.BeingRemoved(r) || placement.Alive(st, r.GetServerId()) {
+			return false
+		}
+		left++
+	}
+	return left > 0
+}
+
+func (s Service) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRequest, stream resource.Sender[argonv1.ConnectVolumeResponse]) error {
+	if st := s.Env.View.State(); record.Confined(st.Servers.Get(s.Env.ServerID)) {
+		return resource.Errorf(resource.ReasonNotAllowed, "a server without the vote role cannot connect volumes: run the command on %s", resource.VoterNames(st))
+	}
+	release, err := includeInView(ctx, s.Env, req.GetName())
+	if err != nil {
+		return err
+	}
+	defer release()
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	v, ok := resource.ByName(&st.Volumes, req.GetName())
+	if !ok {
+		return resource.NotFound("volume", req.GetName())
+	}
+	if err := errors.Join(CheckFree(st, v, "cannot connect"), CheckImportComplete(v)); err != nil {
+		return err
+	}
+	c, err := s.Env.Volumes.Connect(ctx, v.GetMeta().GetId())
+	if err != nil {
+		return resource.Errorf(resource.ReasonInUse, "connect %s to this server: %w", resource.Object{Kind: "volume", Name: req.GetName()}, err)
+	}
+	defer c.Close()
+	if err := distrust(ctx, s.Env, v.GetMeta().GetId()); err != nil {
+		return err
+	}
+	if err := stream.Send(&argonv1.ConnectVolumeResponse{Uri: c.URI()}); err != nil {
+		return err
+	}
+	select {
+	case <-ctx.Done():
+		return nil
+	case <-c.Done():
+		return resource.Errorf(resource.ReasonInterrupted, "%s is no longer attached to this server: %w", resource.Object{Kind: "volume", Name: req.GetName()}, cmp.Or(c.Err(), errors.New("the server is stopping")))
+	}
+}
+
+// includeInView keeps a volume's record in this server's cached copy of the catalog until release
+// is called, even if the volume is stored only on other servers.
+func includeInView(ctx context.Context, env *resource.Env, name string) (release func(), err error) {
+	bounded, cancel := env.Store.WithTimeout(ctx)
+	defer cancel()
+	v, err := env.Store.Volumes.ByNameIn(bounded, resource.ProjectFrom(ctx), name)
+	if errors.Is(err, catalog.ErrNotFound) {
+		return nil, resource.NotFound("volume", name)
+	}
+	if err == nil {
+		release, err = env.View.Include(bounded, v.GetMeta().GetId())
+	}
+	if err != nil {
+		return nil, resource.QuorumError(ctx, err)
+	}
+	return release, nil
+}
+
+func (s Service) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplicaRequest) (*argonv1.PromoteReplicaResponse, error) {
+	var lost string
+	var promoted *argonv1.Volume
+	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		v, r, err := findPromotable(st, req)
+		if err != nil {
+			return err
+		}
+		facts, err := s.Env.Volumes.Inspect(ctx, v, r)
+		if err != nil {
+			return resource.Errorf(resource.ReasonUnavailable, "inspect replica of %s on server %s: %w", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer(), err)
+		}
+		if !facts.Complete {
+			return resource.Errorf(resource.ReasonUnsuitable, "the replica of %s on server %s is incomplete because a resync never finished or its disk failed: choose another replica", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
+		}
+		if v.GetRestore() != nil && !record.InSync(r) {
+			return resource.Errorf(resource.ReasonUnsuitable, "the replica of %s on server %s has missed part of a running restore: restore the backup again instead", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
+		}
+		lost = describeLoss(v, r, facts)
+		promoted = proto.CloneOf(v)
+		if err := mirror.Promote(promoted, mirror.Member{ID: r.GetId(), Incarnation: facts.Incarnation}, facts.Sealed, s.Env.Now()); err != nil {
+			return err
+		}
+		s.Env.SetChangedBy(ctx, st, promoted.GetMeta())
+		txn.Put(promoted)
+		if id := v.GetAttachment().GetServerId(); id != "" && !placement.Alive(st, id) {
+			txn.WhileLost(id, st.Servers.Get(id).GetMeta().GetRevision())
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_WARNING, "volume", promoted.GetMeta().GetId(), req.GetVolume(), "replica-promoted",
+		fmt.Sprintf("replica on server %s promoted to the only in-sync replica: %s", req.GetServer(), lost))
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	res := &argonv1.PromoteReplicaResponse{Lost: lost}
+	if v := st.Volumes.Get(promoted.GetMeta().GetId()); v != nil {
+		res.Volume = apiview.Volume(st, v)
+	}
+	return res, nil
+}
+
+// findPromotable returns the out-of-sync replica that the request wants to make the volume's
+// authoritative copy. It fails if the request does not accept data loss or if promotion is
+// unnecessary.
+func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1.Volume, *argonv1.Replica, error) {
+	name := req.GetVolume()
+	v, ok := resource.ByName(&st.Volumes, name)
+	if !ok {
+		return nil, nil, resource.NotFound("volume", name)
+	}
+	server, ok := resource.ByName(&st.Servers, req.GetServer())
+	if !ok {
+		return nil, nil, resource.NotFound("server", req.GetServer())
+	}
+	var found *argonv1.Replica
+	for _, r := range v.GetReplicas() {
+		if r.GetServerId() == server.GetMeta().GetId() && (found == nil || replicaRank(server, r) > replicaRank(server, found)) {
+			found = r
+		}
+	}
+	if err := requireCapability(v, driver.Of(v).Replication, "promote replica"); err != nil {
+		return nil, nil, err
+	}
+	a := v.GetAttachment()
+	switch {
+	case v.GetRemoving():
+		return nil, nil, resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", resource.Object{Kind: "volume", Name: name})
+	case found == nil || found.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || record.BeingRemoved(found):
+		return nil, nil, resource.Errorf(resource.ReasonUnsuitable, "%s has no replica on server %s that could be promoted", resource.Object{Kind: "volume", Name: name}, req.GetServer())
+	case !req.GetAcceptLoss():
+		return nil, nil, resource.Errorf(resource.ReasonWouldLoseData, "%s: promoting a replica loses writes that only other replicas have: confirm with --accept-loss", resource.Object{Kind: "volume", Name: name})
+	case a != nil && placement.Alive(st, a.GetServerId()) && st.VolumeStatus.Get(v.GetMeta().GetId()).GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_SERVING:
+		return nil, nil, resource.Errorf(resource.ReasonInUse, "%s is being served by server %s and needs no promotion; to promote anyway, first stop the workload that uses it", resource.Object{Kind: "volume", Name: name}, resource.ServerName(st, a.GetServerId()))
+	}
+	// A promotion overrides the promises of the in-sync replicas.
+	return v, found, resource.CheckFenced(st, st.Machines.Get(a.GetMachineId()), "promote a replica of volume "+name)
+}
+
+// describeLoss describes the writes that are lost by promoting r.
+func describeLoss(v *argonv1.Volume, r *argonv1.Replica, facts resource.ReplicaState) string {
+	since := r.GetSince().AsTime().UTC().Format(time.RFC3339)
+	switch {
+	case record.InSync(r) && r.GetIncarnation() == facts.Incarnation && facts.Sealed <= v.GetEpoch():
+		return "nothing: this replica is in sync"
+	case record.InSync(r):
+		return "writes that were acknowledged but not flushed before its server restarted"
+	}
+	return fmt.Sprintf("everything written after %s, when this replica left the in-sync set (%s)", since, cmp.Or(r.GetReason(), "no reason recorded"))
+}

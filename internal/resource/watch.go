@@ -1,0 +1,74 @@
+package resource
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// This file implements watches, which send the state of an object to the caller whenever it
+// changes.
+
+const (
+	// watchThrottle is the minimum interval between two evaluations of a watch.
+	watchThrottle = 50 * time.Millisecond
+	// quorumCheckInterval is how long a watch waits without changes before it checks that there is
+	// still a quorum.
+	quorumCheckInterval = 5 * time.Second
+)
+
+// Watch calls the show callback to build a response, sends the response, and sends a new one
+// whenever the result changes. It returns any error from either callback.
+func Watch[V proto.Message](ctx context.Context, env *Env, show func(*catalog.State) (V, error), send func(V) error) error {
+	st, err := env.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	var shown V
+	for first := true; ; first = false {
+		changed := env.View.Changed()
+		if newer := env.CachedState(ctx); newer.Revision > st.Revision {
+			st = newer
+		}
+		if err := checkPins(ctx, st); err != nil {
+			return err
+		}
+		v, err := show(st)
+		if err != nil {
+			return err
+		}
+		if first || !proto.Equal(v, shown) {
+			if err := send(v); err != nil {
+				return err
+			}
+			shown = v
+		}
+		if err := env.awaitChange(ctx, changed); err != nil {
+			return err
+		}
+	}
+}
+
+// awaitChange waits until the catalog changes. It returns an error if the quorum is lost.
+func (env *Env) awaitChange(ctx context.Context, changed <-chan struct{}) error {
+	for {
+		select {
+		case <-changed:
+			select {
+			case <-time.After(watchThrottle):
+				return nil
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		case <-time.After(quorumCheckInterval):
+			if _, err := env.CurrentState(ctx); err != nil {
+				return err
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}

@@ -1,0 +1,235 @@
+package watch
+
+import (
+	"iter"
+	"maps"
+	"slices"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/access"
+	"github.com/argon-cluster/argon/internal/resource/apiview"
+	"github.com/argon-cluster/argon/internal/resource/apps"
+	"github.com/argon-cluster/argon/internal/resource/images"
+	"github.com/argon-cluster/argon/internal/resource/machines"
+	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
+	"github.com/argon-cluster/argon/internal/resource/shares"
+	"github.com/argon-cluster/argon/internal/resource/stores"
+	"github.com/argon-cluster/argon/internal/resource/tasks"
+)
+
+type object = argonv1.WatchedObject
+
+// viewer builds the views of one state for one caller.
+type viewer struct {
+	st     *catalog.State
+	rights authz.Rights
+	// byProject caches the results of State.In.
+	byProject map[string]*catalog.State
+}
+
+func newViewer(st *catalog.State, rights authz.Rights) *viewer {
+	return &viewer{st: st, rights: rights, byProject: map[string]*catalog.State{}}
+}
+
+// reads reports whether the caller may read a record that belongs to a project (A2).
+func (v *viewer) reads(r record.Named) bool {
+	return v.rights.In(r.GetMeta().GetProject()) >= authz.Viewer
+}
+
+// stateFor returns the state that resolves names in the project of r.
+func (v *viewer) stateFor(r record.Named) *catalog.State {
+	key := r.GetMeta().GetProject()
+	if v.byProject[key] == nil {
+		v.byProject[key] = v.st.InProjectOf(r)
+	}
+	return v.byProject[key]
+}
+
+func (v *viewer) scope() resource.Scope {
+	return resource.Scope{State: v.st, Tenant: v.rights.Cluster == authz.None}
+}
+
+// source provides the views of one kind of record.
+type source struct {
+	kind string
+	// all yields the objects that the caller may read.
+	all iter.Seq[*object]
+	// get returns an object, or nil if it does not exist or the caller may not read it.
+	get func(id string) *object
+	// indexed lists the kinds whose effects on these views are all found by dependents.
+	indexed []string
+}
+
+// sources returns a source for every kind in the stream.
+func (v *viewer) sources() []source {
+	indexed := []string{catalog.KindMachine, catalog.KindVolume, catalog.KindVolumeStatus, catalog.KindUsage}
+	return []source{
+		projectSource(v),
+		sourceOf(v, catalog.KindServer, &v.st.Servers, serverObject),
+		sourceOf(v, catalog.KindStore, &v.st.Stores, storeObject),
+		sourceOf(v, catalog.KindNetwork, &v.st.Networks, networkObject),
+		sourceOf(v, catalog.KindImage, &v.st.Images, imageObject),
+		sourceOf(v, catalog.KindVolume, &v.st.Volumes, volumeObject, indexed...),
+		sourceOf(v, catalog.KindMachine, &v.st.Machines, machineObject, indexed...),
+		sourceOf(v, catalog.KindApp, &v.st.Apps, appObject),
+		sourceOf(v, catalog.KindCheckpoint, &v.st.Checkpoints, checkpointObject),
+		sourceOf(v, catalog.KindFloatingIP, &v.st.FloatingIPs, floatingIPObject),
+		sourceOf(v, catalog.KindFirewallRule, &v.st.Firewall, ruleObject),
+		sourceOf(v, catalog.KindSecret, &v.st.Secrets, secretObject),
+		sourceOf(v, catalog.KindTask, &v.st.Tasks, taskObject, indexed...),
+	}
+}
+
+func sourceOf[R record.Named](v *viewer, kind string, records *catalog.Records[R], build func(*viewer, R) *object, indexed ...string) source {
+	identified := func(id string, r R) *object {
+		o := build(v, r)
+		if o != nil {
+			o.Id = id
+		}
+		return o
+	}
+	get := func(id string) *object {
+		if !records.Has(id) {
+			return nil
+		}
+		return identified(id, records.Get(id))
+	}
+	all := func(yield func(*object) bool) {
+		for id, r := range records.All() {
+			if o := identified(id, r); o != nil && !yield(o) {
+				return
+			}
+		}
+	}
+	return source{kind: kind, all: all, get: get, indexed: indexed}
+}
+
+// projectSource differs from the other sources because the default project may have no record.
+func projectSource(v *viewer) source {
+	views := sync.OnceValue(func() map[string]*object {
+		byID := map[string]*object{}
+		for _, p := range access.ProjectViews(v.st, v.rights) {
+			id := p.GetProject().GetMeta().GetId()
+			byID[id] = &object{Id: id, View: &argonv1.WatchedObject_Project{Project: p}}
+		}
+		return byID
+	})
+	return source{
+		kind: catalog.KindProject,
+		all:  func(yield func(*object) bool) { maps.Values(views())(yield) },
+		get:  func(id string) *object { return views()[id] },
+	}
+}
+
+func machineObject(v *viewer, r *argonv1.Machine) *object {
+	if !v.reads(r) || record.IsContainer(r) {
+		return nil
+	}
+	return &object{View: &argonv1.WatchedObject_Machine{Machine: apiview.Machine(v.stateFor(r), r)}}
+}
+
+func volumeObject(v *viewer, r *argonv1.Volume) *object {
+	if !v.reads(r) || r.GetCheckpointId() != "" {
+		return nil
+	}
+	return &object{View: &argonv1.WatchedObject_Volume{Volume: apiview.Volume(v.stateFor(r), r)}}
+}
+
+func imageObject(v *viewer, r *argonv1.Image) *object {
+	if !v.reads(r) {
+		return nil
+	}
+	return &object{View: &argonv1.WatchedObject_Image{Image: images.RedactSource(r)}}
+}
+
+func checkpointObject(v *viewer, r *argonv1.Checkpoint) *object {
+	if !v.reads(r) {
+		return nil
+	}
+	return &object{View: &argonv1.WatchedObject_Checkpoint{Checkpoint: machines.CheckpointView(v.stateFor(r), r)}}
+}
+
+func floatingIPObject(v *viewer, r *argonv1.FloatingIP) *object {
+	if !v.reads(r) {
+		return nil
+	}
+	return &object{View: &argonv1.WatchedObject_FloatingIp{FloatingIp: networks.FloatingIPView(v.stateFor(r), r)}}
+}
+
+func ruleObject(v *viewer, r *argonv1.FirewallRule) *object {
+	if !v.reads(r) {
+		return nil
+	}
+	return &object{View: &argonv1.WatchedObject_FirewallRule{FirewallRule: networks.RuleView(v.stateFor(r), r)}}
+}
+
+func secretObject(v *viewer, r *argonv1.Secret) *object {
+	if !v.reads(r) {
+		return nil
+	}
+	return &object{View: &argonv1.WatchedObject_Secret{Secret: secrets.SecretView(v.stateFor(r), r)}}
+}
+
+func appObject(v *viewer, r *argonv1.App) *object {
+	if !v.reads(r) {
+		return nil
+	}
+	if record.IsShare(r) {
+		return &object{View: &argonv1.WatchedObject_Share{Share: shares.View(v.stateFor(r), r)}}
+	}
+	view := apps.AppView(v.stateFor(r), r)
+	// One huge app must not break the stream. The instance counts remain exact.
+	for len(view.Instances) > 0 && proto.Size(view) > maxObjectBytes {
+		view.Instances = view.Instances[:len(view.Instances)/2]
+	}
+	return &object{View: &argonv1.WatchedObject_App{App: view}}
+}
+
+func networkObject(v *viewer, r *argonv1.Network) *object {
+	st := v.stateFor(r)
+	if !v.reads(r) {
+		project, ok := v.grantee(r)
+		if !ok {
+			return nil
+		}
+		st = v.st.In(project)
+	}
+	return &object{View: &argonv1.WatchedObject_Network{Network: networks.NetworkView(st, r)}}
+}
+
+// grantee returns a project of the caller that has been granted the use of a bridged network.
+func (v *viewer) grantee(n *argonv1.Network) (project string, ok bool) {
+	for _, key := range slices.Sorted(maps.Keys(v.rights.Projects)) {
+		if slices.Contains(v.st.ProjectByKey(key).GetSpec().GetNetworkIds(), n.GetMeta().GetId()) {
+			return key, true
+		}
+	}
+	return "", false
+}
+
+func serverObject(v *viewer, r *argonv1.Server) *object {
+	view := apiview.Server(v.st, r)
+	v.scope().RedactServers(view)
+	return &object{View: &argonv1.WatchedObject_Server{Server: view}}
+}
+
+func storeObject(v *viewer, r *argonv1.Store) *object {
+	view := stores.View(v.st, r)
+	v.scope().RedactStores(view)
+	return &object{View: &argonv1.WatchedObject_Store{Store: view}}
+}
+
+func taskObject(v *viewer, r *argonv1.Task) *object {
+	if !tasks.Readable(v.st, v.rights, r) {
+		return nil
+	}
+	return &object{View: &argonv1.WatchedObject_Task{Task: r}}
+}

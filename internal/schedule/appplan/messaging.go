@@ -1,0 +1,45 @@
+package appplan
+
+import (
+	"slices"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// AccountOn returns the NATS account of the given app instance. It returns "" if the ID is not that
+// of an instance assigned to the given server.
+func AccountOn(st *catalog.State, instanceID, serverID string) string {
+	m := st.Machines.Get(instanceID)
+	if m.GetInstanceOf() == nil || m.GetAssignment().GetServerId() != serverID {
+		return ""
+	}
+	return Account(m.GetMeta().GetProject(), m.GetInstanceOf().GetApp(), m.GetSpec().GetContainer())
+}
+
+// GroupMembers returns the sorted names of the other apps in the given app's messaging group. An
+// app belongs to the group if its current spec, one of its instances, or the spec that a rollback
+// would restore names the group.
+func GroupMembers(st *catalog.State, owner string) (names []string) {
+	joins := func(s *argonv1.MachineSpec) bool { return s.GetContainer().GetMessagingGroup() == owner }
+	for app := range st.Apps.InProject() {
+		member := joins(app.GetSpec().GetTemplate()) || joins(rollbackSpec(app).GetTemplate())
+		for m := range st.InstancesOf(app.GetMeta().GetId()) {
+			member = member || joins(m.GetSpec())
+		}
+		if member && app.GetMeta().GetName() != owner {
+			names = append(names, app.GetMeta().GetName())
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// rollbackSpec returns the spec that is restored if the update in progress fails, or nil if there
+// is none.
+func rollbackSpec(app *argonv1.App) *argonv1.AppSpec {
+	if i := RollbackTarget(app); app.GetUpdating() && i >= 0 {
+		return app.GetHistory()[i].GetSpec()
+	}
+	return nil
+}

@@ -1,0 +1,102 @@
+package workload
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// This file assigns default MAC and IP addresses to network interfaces.
+
+// Interfaces returns the requested interfaces with their MAC addresses filled in. The second list
+// holds the machine's existing interfaces. If a requested interface has no MAC address, it inherits
+// the address of the existing interface at the same index. If there is no such interface, the
+// address is derived from the machine ID. The trailing arguments list MAC addresses that are in use
+// elsewhere and must not be assigned.
+func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy ...string) []*argonv1.NetworkInterface {
+	taken := map[string]bool{"": true}
+	for _, mac := range busy {
+		taken[mac] = true
+	}
+	for _, n := range wanted {
+		taken[n.GetMac()] = true
+	}
+	var list []*argonv1.NetworkInterface
+	for i, n := range wanted {
+		mac := n.GetMac()
+		if mac == "" && i < len(has) && !taken[has[i].GetMac()] {
+			mac = has[i].GetMac()
+		}
+		for place := i; mac == ""; place++ {
+			if own := derivedMAC(machineID, place); !taken[own] {
+				mac = own
+			}
+		}
+		taken[mac] = true
+		nic := &argonv1.NetworkInterface{}
+		proto.Merge(nic, n)
+		nic.Mac = mac
+		list = append(list, nic)
+	}
+	return list
+}
+
+// derivedMAC returns the deterministic MAC address for a machine's interface.
+func derivedMAC(machineID string, place int) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d", machineID, place))
+	// 52:54:00 is QEMU's prefix.
+	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", sum[0], sum[1], sum[2])
+}
+
+// FreeAddress returns a free IP address for a machine in a network's subnet. Repeated calls return
+// the same address, unless another machine has taken that address. It returns ipam.ErrExhausted if
+// no address is free.
+func FreeAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, m *argonv1.Machine) (netip.Addr, error) {
+	machineID := m.GetMeta().GetId()
+	taken := func(a netip.Addr) bool {
+		for other := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
+			if other.GetMeta().GetId() != machineID {
+				return true
+			}
+		}
+		for range st.AppsWithAddress(n.GetMeta().GetId(), a.String()) {
+			return true
+		}
+		return sharesAddress(m, n.GetMeta().GetId(), a) || len(SharingAddress(st, n.GetMeta().GetId(), a)) > 0
+	}
+	if n.GetSpec().GetBridged() == nil {
+		return ipam.Free(p, machineID, taken)
+	}
+	servers := map[netip.Addr]bool{} // A server may have moved into the range since it was configured.
+	for s := range st.Servers.Values() {
+		for _, a := range record.HostAddresses(s) {
+			servers[a] = true
+		}
+	}
+	return record.Range(n).Free(machineID, func(a netip.Addr) bool { return taken(a) || servers[a] })
+}
+
+// SharingAddress returns the machines whose NIC in a network lists exactly this address in allowed_ips.
+// Such an address is never assigned to a machine.
+func SharingAddress(st *catalog.State, networkID string, a netip.Addr) (list []*argonv1.Machine) {
+	for m := range st.MachinesWithExtraAddresses(networkID) {
+		if sharesAddress(m, networkID, a) {
+			list = append(list, m)
+		}
+	}
+	return list
+}
+
+func sharesAddress(m *argonv1.Machine, networkID string, a netip.Addr) bool {
+	return slices.ContainsFunc(m.GetSpec().GetNetworks(), func(nic *argonv1.NetworkInterface) bool {
+		return nic.GetNetworkId() == networkID && slices.Contains(record.AllowedIPs(nic), netip.PrefixFrom(a, a.BitLen()))
+	})
+}
