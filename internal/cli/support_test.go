@@ -16,9 +16,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/daemon"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/support"
-	"github.com/argon-cluster/argon/internal/daemon"
 )
 
 // diagnose returns simulated diagnostics for two servers. The first server fails to produce one
@@ -129,5 +129,5 @@ func (f *fakeAPI) GetSupportBundle(ctx context.Context, r *argonv1.GetSupportBun
 	status := func(ctx context.Context) (*argonv1.StatusResponse, error) {
 		return f.Status(ctx, &argonv1.StatusRequest{})
 	}
-	return support.Collector{Status: status, Diagnose: diagnose, Now: time.Now}.GetSupportBundle(ctx, r, s)
+	return support.Collector{ClusterStatus: status, Diagnose: diagnose, Now: time.Now}.GetSupportBundle(ctx, r, s)
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/history"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
-	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/bootcheck"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
@@ -233,12 +233,13 @@ type Instances interface {
 func MemberEnv(l Local) (*Env, error) {
 	env := l.Env()
 	if env == nil {
-		return nil, unconfigured(l)
+		return nil, NotMember(l)
 	}
 	return env, nil
 }
 
-func unconfigured(l Local) error {
+// NotMember returns the error for a server that is unconfigured or still starting.
+func NotMember(l Local) error {
 	state, detail := l.Condition()
 	if state == argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED {
 		return Errorf(ReasonNoCluster, "this server is not part of a cluster").

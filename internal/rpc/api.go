@@ -6,13 +6,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"connectrpc.com/connect"
-
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
-	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 	"github.com/argon-cluster/argon/internal/apply/compose"
 	"github.com/argon-cluster/argon/internal/auth/authn"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/clusters"
 	"github.com/argon-cluster/argon/internal/resource/tasks"
@@ -70,36 +66,7 @@ func New(local Local, log *slog.Logger) *API {
 // Handler returns the API's HTTP handler, which must be wrapped with [ForSocket] or [ForTLS].
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
-	options := []connect.HandlerOption{
-		connect.WithInterceptors(interceptor{a}, taskInterceptor{a}),
-		connect.WithReadMaxBytes(MaxMessage),
-		protolimit.Default.ConnectOption(),
-	}
-	mux.Handle(argonv1connect.NewAuthServiceHandler(authHandler{a}, options...))
-	mux.Handle(argonv1connect.NewAccessServiceHandler(accessHandler{a}, options...))
-	mux.Handle(argonv1connect.NewClusterServiceHandler(clusterHandler{a}, options...))
-	mux.Handle(argonv1connect.NewServerServiceHandler(serverHandler{a}, options...))
-	mux.Handle(argonv1connect.NewImageServiceHandler(imageHandler{a}, options...))
-	mux.Handle(argonv1connect.NewVolumeServiceHandler(volumeHandler{a}, options...))
-	mux.Handle(argonv1connect.NewSnapshotServiceHandler(snapshotHandler{a}, options...))
-	mux.Handle(argonv1connect.NewMachineServiceHandler(machineHandler{a}, options...))
-	mux.Handle(argonv1connect.NewCheckpointServiceHandler(checkpointHandler{a}, options...))
-	mux.Handle(argonv1connect.NewNetworkServiceHandler(networkHandler{a}, options...))
-	mux.Handle(argonv1connect.NewFloatingIPServiceHandler(floatingIPHandler{a}, options...))
-	mux.Handle(argonv1connect.NewFirewallServiceHandler(firewallHandler{a}, options...))
-	mux.Handle(argonv1connect.NewAppServiceHandler(appHandler{a}, options...))
-	mux.Handle(argonv1connect.NewShareServiceHandler(shareHandler{a}, options...))
-	mux.Handle(argonv1connect.NewStoreServiceHandler(storeHandler{a}, options...))
-	mux.Handle(argonv1connect.NewMetricsServiceHandler(metricsHandler{a}, options...))
-	mux.Handle(argonv1connect.NewDevicePoolServiceHandler(devicePoolHandler{a}, options...))
-	mux.Handle(argonv1connect.NewBackupServiceHandler(backupHandler{a}, options...))
-	mux.Handle(argonv1connect.NewNotifierServiceHandler(notifierHandler{a}, options...))
-	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{a}, options...))
-	mux.Handle(argonv1connect.NewWatchServiceHandler(watchHandler{a}, options...))
-	mux.Handle(argonv1connect.NewTaskServiceHandler(taskHandler{a}, options...))
-	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{a}, options...))
-	mux.Handle(argonv1connect.NewEventServiceHandler(eventHandler{a}, options...))
-	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogHandler{a}, options...))
+	mux.Handle("/", &router{api: a})
 	mux.HandleFunc("GET "+vncPath, a.webDisplay)
 	mux.HandleFunc("GET "+metricsPath, a.metrics)
 	mux.Handle("/debug/pprof/", a.profiles())

@@ -11,17 +11,32 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/host/panics"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // interceptor authorizes, checks and audits each call, and maps each error to its Connect code.
-type interceptor struct{ api *API }
+type interceptor struct {
+	api *API
+	// member is set if the handlers have a resource.Env.
+	member bool
+}
+
+// admit returns an error unless the caller may call a procedure, and the handlers can serve it.
+func (i interceptor) admit(ctx context.Context, procedure string) error {
+	if err := i.api.authorize(ctx, procedure); err != nil {
+		return err
+	}
+	if !i.member && needsMembership(procedure) {
+		return resource.NotMember(i.api.local)
+	}
+	return nil
+}
 
 func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (res connect.AnyResponse, err error) {
 		c := i.api.begin(ctx, req.Spec().Procedure, req.Any())
-		if err = i.api.authorize(ctx, c.procedure); err == nil {
+		if err = i.admit(ctx, c.procedure); err == nil {
 			err = i.api.authorizeObject(ctx, c.procedure, c.request)
 		}
 		if err == nil {
@@ -59,7 +74,7 @@ func (i interceptor) WrapStreamingClient(next connect.StreamingClientFunc) conne
 func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
 		c := i.api.begin(ctx, conn.Spec().Procedure, nil)
-		if c.err = i.api.authorize(ctx, c.procedure); c.err == nil {
+		if c.err = i.admit(ctx, c.procedure); c.err == nil {
 			var cost int
 			defer func() { i.api.requestMemory.Release(c.user, cost) }()
 			checked := &checkedStream{conn, ctx, func(first any) (err error) {

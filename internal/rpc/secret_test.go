@@ -14,9 +14,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
-	"github.com/argon-cluster/argon/internal/image"
 )
 
 // withKeys gives the test server a secret encryption key and creates everything that apps need to
@@ -172,10 +172,10 @@ func TestSecretKeyIsForServers(t *testing.T) {
 			t.Errorf("%+v: %v", tt.who, err)
 		}
 	}
-	res, err := secretHandler{api}.FetchSecretKey(t.Context(), &argonv1.FetchSecretKeyRequest{Id: st.Cluster.GetSecretKeyId()})
+	res, err := secrets.Service{Env: api.local.Env()}.FetchSecretKey(t.Context(), &argonv1.FetchSecretKeyRequest{Id: st.Cluster.GetSecretKeyId()})
 	if err != nil || len(res.GetKey()) != 32 {
 		t.Errorf("FetchSecretKey = %v, %v", res, err)
 	}
-	_, err = secretHandler{api}.FetchSecretKey(t.Context(), &argonv1.FetchSecretKeyRequest{Id: "../lock"})
+	_, err = secrets.Service{Env: api.local.Env()}.FetchSecretKey(t.Context(), &argonv1.FetchSecretKeyRequest{Id: "../lock"})
 	wantError(t, err, connect.CodeNotFound, "no secret encryption key")
 }

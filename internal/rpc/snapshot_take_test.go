@@ -9,9 +9,11 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/machines"
+	"github.com/argon-cluster/argon/internal/resource/resourcetest"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
 // withSlowSnapshots returns a test cluster with the running machine "web". Snapshots of the
@@ -137,7 +139,7 @@ func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() {
-		_, err := machineHandler{api: api}.CopyMachine(ctx, &argonv1.CopyMachineRequest{Name: "web", Copy: "twin"})
+		_, err := machines.Service{Env: api.local.Env(), Freezer: api.freezer}.CopyMachine(ctx, &argonv1.CopyMachineRequest{Name: "web", Copy: "twin"})
 		done <- err
 	}()
 	if _, s := w.requestedSnapshot(); s.GetTemporaryFor().GetRunId() != "run" || s.GetTemporaryFor().GetServerId() != "A" {
@@ -160,8 +162,8 @@ func TestVolumeIsUnusableDuringImport(t *testing.T) {
 		Replicas:     []*argonv1.Replica{{Id: 1, ServerId: "A", State: resourcetest.InSync}},
 		TemporaryFor: &argonv1.DaemonRun{ServerId: "A"},
 	}))
-	_, snapshotErr := snapshotHandler{api}.CreateSnapshot(t.Context(), &argonv1.CreateSnapshotRequest{Volume: "half", Name: "s"})
-	_, setErr := volumeHandler{api}.SetVolume(t.Context(), &argonv1.SetVolumeRequest{Name: "half", DeletionProtection: new(true)})
+	_, snapshotErr := volumes.Snapshots{Env: api.local.Env(), Freezer: api.freezer}.CreateSnapshot(t.Context(), &argonv1.CreateSnapshotRequest{Volume: "half", Name: "s"})
+	_, setErr := volumes.Service{Env: api.local.Env()}.SetVolume(t.Context(), &argonv1.SetVolumeRequest{Name: "half", DeletionProtection: new(true)})
 	for call, err := range map[string]error{"CreateSnapshot": snapshotErr, "SetVolume": setErr} {
 		if e, ok := errors.AsType[*resource.Error](err); !ok || e.Detail.GetReason() != resource.ReasonBusy {
 			t.Errorf("%s returned %v", call, err)

@@ -14,9 +14,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 	"github.com/argon-cluster/argon/internal/resource/tasks"
@@ -184,8 +184,7 @@ func TestTaskAccess(t *testing.T) {
 	w := newTaskFixture(t)
 	upload, err := w.createUpload("os", 512)
 	w.must(err)
-	s, err := w.api.tasks()
-	w.must(err)
+	s := tasks.Service{Env: w.api.local.Env(), Recorder: w.api.recorder}
 	cancel := &argonv1.CancelTaskRequest{Name: upload.GetTask().GetMeta().GetName()}
 	stranger, editor := w.asUser("sam", "red", authz.Admin), w.asUser("eve", "default", authz.Editor)
 	if list, err := s.ListTasks(stranger, &argonv1.ListTasksRequest{}); err != nil || len(list.GetTasks()) > 0 {

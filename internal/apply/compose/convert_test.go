@@ -195,7 +195,7 @@ func TestUploadsAreConfined(t *testing.T) {
 		{"expansion", web(""), ".env", bomb, "of memory"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			_, err := NewUploads().Convert(t.Context(), &argonv1.ConvertComposeRequest{Directory: "shop", Files: []*argonv1.ManifestFile{
+			_, err := NewUploads().ConvertCompose(t.Context(), &argonv1.ConvertComposeRequest{Directory: "shop", Files: []*argonv1.ManifestFile{
 				{Name: "compose.yaml", Content: []byte(tt.text)}, {Name: tt.file, Content: []byte(tt.content)},
 			}})
 			if (err == nil) != (tt.wantErr == "") || !strings.Contains(fmt.Sprint(err), tt.wantErr) {

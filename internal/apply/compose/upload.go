@@ -49,8 +49,8 @@ type Uploads struct{ helpers *semaphore.Weighted }
 // NewUploads returns an Uploads that runs one helper process at a time.
 func NewUploads() Uploads { return Uploads{semaphore.NewWeighted(1)} }
 
-// Convert is like the function [Convert], but can read only the files in the request. It requires root.
-func (u Uploads) Convert(ctx context.Context, req *argonv1.ConvertComposeRequest) (*argonv1.ConvertComposeResponse, error) {
+// ConvertCompose is like the function [Convert], but can read only the files in the request. It requires root.
+func (u Uploads) ConvertCompose(ctx context.Context, req *argonv1.ConvertComposeRequest) (*argonv1.ConvertComposeResponse, error) {
 	if os.Geteuid() != 0 {
 		return nil, resource.Errorf(resource.ReasonUnsuitable, "convert Compose project: the server does not run as root")
 	}

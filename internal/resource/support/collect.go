@@ -16,8 +16,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/redact"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/host/panics"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 const (
@@ -34,8 +34,8 @@ type response = argonv1.GetSupportBundleResponse
 
 // Collector collects support bundles.
 type Collector struct {
-	// Status returns the status of the cluster.
-	Status func(context.Context) (*argonv1.StatusResponse, error)
+	// ClusterStatus returns the status of the cluster.
+	ClusterStatus func(context.Context) (*argonv1.StatusResponse, error)
 	// Diagnose streams the redacted diagnostics of one server.
 	Diagnose func(context.Context, *argonv1.DiagnoseRequest, resource.Sender[argonv1.DiagnoseResponse]) error
 	Now      func() time.Time
@@ -47,7 +47,7 @@ func (c Collector) GetSupportBundle(ctx context.Context, req *argonv1.GetSupport
 	if err := resource.CheckName("directory", dir); err != nil {
 		return err
 	}
-	status, err := c.Status(ctx)
+	status, err := c.ClusterStatus(ctx)
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ func TestHostileFileNames(t *testing.T) {
 	for name, want := range map[string]string{records: records, "../../" + records: records, "a\x00b": "a?b"} {
 		c := Collector{
 			Now: time.Now,
-			Status: func(context.Context) (*argonv1.StatusResponse, error) {
+			ClusterStatus: func(context.Context) (*argonv1.StatusResponse, error) {
 				return &argonv1.StatusResponse{Servers: []*argonv1.ServerView{{Server: &argonv1.Server{Meta: &argonv1.Meta{Name: "b"}}}}}, nil
 			},
 			Diagnose: func(_ context.Context, req *argonv1.DiagnoseRequest, s resource.Sender[argonv1.DiagnoseResponse]) error {
