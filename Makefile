@@ -10,8 +10,9 @@ export PATH := $(or $(shell scripts/go.sh),$(error no Go))$(if $(PATH),:)$(PATH)
 endif
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null)
 LDFLAGS := -s -w -X main.version=$(VERSION)
-# Use the same flags in every step so that all steps share the build cache.
-GO      := CGO_ENABLED=0 GOFLAGS="-trimpath $(GOFLAGS)" go
+# Use the same flags in every step so that all steps share the build cache. The linker would discard
+# the debug information.
+GO      := CGO_ENABLED=0 GOFLAGS="-trimpath -gcflags=all=-dwarf=false $(GOFLAGS)" go
 TOOL    := $(GO) tool -modfile=tools/go.mod
 BUF     := $(GO) tool -modfile=tools/buf/go.mod buf
 GUEST   := build/tiny.img
@@ -268,12 +269,12 @@ ACCEPTED := api/accepted.binpb.gz
 
 .PHONY: proto-accept
 proto-accept: ## Accept the current schema as the compatibility baseline
-	$(BUF) build --exclude-source-info -o $(ACCEPTED)
+	$(BUF) build api --exclude-source-info -o $(ACCEPTED)
 
 .PHONY: proto-check
 proto-check: ## Lint the API, and check for breaking changes and stale generated files
 	$(BUF) lint
-	$(BUF) breaking --against $(ACCEPTED)
+	$(BUF) breaking api --against $(ACCEPTED)
 	@out=$$(mktemp -d) && trap 'rm -rf "$$out"' EXIT && $(BUF) generate --output "$$out/fresh" && \
 		grep -rlE '^// Code generated .* DO NOT EDIT\.$$' api | xargs cp --parents -t "$$out" && \
 		diff -r "$$out/fresh/api" "$$out/api" || { echo "proto-check: generated code is stale: run make generate" >&2; exit 1; }

@@ -6,3 +6,5 @@ plugins:
   - local: [go, tool, -modfile=tools/go.mod, protoc-gen-connect-go]
     out: api
     opt: paths=source_relative,simple
+inputs:
+  - directory: api

@@ -77,6 +77,7 @@ type Client struct {
 	Secrets     argonv1connect.SecretServiceClient
 	Events      argonv1connect.EventServiceClient
 	Resources   argonv1connect.ResourceServiceClient
+	Documents   argonv1connect.ApplyServiceClient
 
 	Checkpoints argonv1connect.CheckpointServiceClient
 	Access      argonv1connect.AccessServiceClient
@@ -165,6 +166,7 @@ func newClient(transport *http.Transport, url string, o Options) *Client {
 		Shares:      argonv1connect.NewShareServiceClient(h, url, with),
 		Stores:      argonv1connect.NewStoreServiceClient(h, url, with),
 		Resources:   argonv1connect.NewResourceServiceClient(h, url, with),
+		Documents:   argonv1connect.NewApplyServiceClient(h, url, with),
 		Secrets:     argonv1connect.NewSecretServiceClient(h, url, with),
 		Events:      argonv1connect.NewEventServiceClient(h, url, with),
 		Access:      argonv1connect.NewAccessServiceClient(h, url, with),

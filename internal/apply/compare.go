@@ -38,7 +38,10 @@ func (c Change) String() string { return fmt.Sprintf("%s %s → %s", c.Field, c.
 // compared.
 func (d *Document) Changes(have proto.Message) []Change {
 	var list []Change
-	compare(d.present, d.Request.ProtoReflect(), have.ProtoReflect(), fieldPath{}, func(c Change) { list = append(list, c) })
+	compare(d.present, d.Request.ProtoReflect(), have.ProtoReflect(), fieldPath{}, func(c Change) {
+		c.Field = strings.TrimPrefix(c.Field, "meta.") // See nestMeta.
+		list = append(list, c)
+	})
 	return list
 }
 

@@ -22,9 +22,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/host/parselimit"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // request returns an empty create request for a kind, or nil if the kind is unknown.
@@ -164,6 +165,11 @@ func readOne(text []byte, sizes Sizes, budget *parselimit.YAMLBudget) (*Document
 	}
 	if d.directives, err = takeDirectives(kind, fields); err != nil {
 		return nil, fmt.Errorf("%s: %w", d, err)
+	}
+	if schema.Kind(kind) != nil {
+		if fields, err = nestMeta(fields); err != nil {
+			return nil, fmt.Errorf("%s: %w", d, err)
+		}
 	}
 	t := translator{sizes}
 	if d.present, err = t.message(fields, d.Request.ProtoReflect().Descriptor(), ""); err != nil {

@@ -20,8 +20,8 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// ListResources exports one page of resources as documents.
-func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRequest) (*argonv1.ListResourcesResponse, error) {
+// ListDocuments exports one page of resources as documents.
+func (c Service) ListDocuments(ctx context.Context, req *argonv1.ListDocumentsRequest) (*argonv1.ListDocumentsResponse, error) {
 	switch {
 	case req.GetKind() == "" && req.GetName() != "":
 		return nil, resource.Invalidf("a resource name was given without its kind: specify the kind too")
@@ -45,25 +45,25 @@ func (c Service) ListResources(ctx context.Context, req *argonv1.ListResourcesRe
 	if err != nil {
 		return nil, err
 	}
-	res := &argonv1.ListResourcesResponse{NextPageToken: next}
+	res := &argonv1.ListDocumentsResponse{NextPageToken: next}
 	for _, e := range page {
 		document, err := now.export(e.kind, e.name)
 		if err != nil {
 			return nil, err
 		}
-		res.Resources = append(res.Resources, &argonv1.Resource{Kind: e.kind.name(), Name: e.name, Labels: e.labels, Document: document})
+		res.Resources = append(res.Resources, &argonv1.Document{Kind: e.kind.name(), Name: e.name, Labels: e.labels, Document: document})
 	}
 	return res, nil
 }
 
-// WatchResources sends the unpaginated result of ListResources whenever it changes.
-func (c Service) WatchResources(ctx context.Context, req *argonv1.WatchResourcesRequest, stream resource.Sender[argonv1.WatchResourcesResponse]) error {
-	query := &argonv1.ListResourcesRequest{}
+// WatchDocuments sends the unpaginated result of ListDocuments whenever it changes.
+func (c Service) WatchDocuments(ctx context.Context, req *argonv1.WatchDocumentsRequest, stream resource.Sender[argonv1.WatchDocumentsResponse]) error {
+	query := &argonv1.ListDocumentsRequest{}
 	proto.Merge(query, req.GetQuery())
 	query.PageSize, query.PageToken = 0, ""
-	return resource.Watch(ctx, c.Env, func(*catalog.State) (*argonv1.WatchResourcesResponse, error) {
-		list, err := c.ListResources(ctx, query)
-		return &argonv1.WatchResourcesResponse{Resources: list.GetResources()}, err
+	return resource.Watch(ctx, c.Env, func(*catalog.State) (*argonv1.WatchDocumentsResponse, error) {
+		list, err := c.ListDocuments(ctx, query)
+		return &argonv1.WatchDocumentsResponse{Resources: list.GetResources()}, err
 	}, stream.Send)
 }
 
@@ -106,7 +106,7 @@ func (p *State) export(k kind, name string) (string, error) {
 	if k.export != nil {
 		k.export(p, request)
 	}
-	text, err := yaml.Marshal(append(yaml.MapSlice{{Key: "kind", Value: k.name()}}, encodeMessage(request.ProtoReflect())...))
+	text, err := yaml.Marshal(append(yaml.MapSlice{{Key: "kind", Value: k.name()}}, encodeDocument(request)...))
 	if err != nil {
 		return "", fmt.Errorf("export %s %s: %w", k.name(), name, err)
 	}

@@ -19,7 +19,7 @@ type kind struct {
 	record string
 	// alias is the kind's name in documents, if that differs from its name in the catalog.
 	alias string
-	// request is an empty create request, which is the schema of the documents.
+	// request is an empty create request or resource, which is the schema of the documents.
 	request proto.Message
 	// changeable lists the fields that can be changed after creation. Each entry also covers the
 	// field's subfields.
@@ -93,13 +93,7 @@ var kinds = []kind{
 		read:       (*State).readUsers,
 		write:      writeUser,
 	},
-	{
-		record:     catalog.KindDevicePool,
-		request:    &argonv1.CreateDevicePoolRequest{},
-		changeable: []string{"spec"},
-		read:       (*State).readDevicePools,
-		write:      writeDevicePool,
-	},
+	standardKind(catalog.KindDevicePool),
 	{
 		record:     catalog.KindSecret,
 		alias:      KindRegistry,

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
@@ -136,8 +137,11 @@ func startsWithoutInstances(d *Document, s *argonv1.AppSpec) bool {
 	return slices.ContainsFunc(d.Changes(created), func(c Change) bool { return c.Path == "spec.instances" })
 }
 
-// labelsOf returns the labels in a create request.
+// labelsOf returns the labels in a create request or a resource.
 func labelsOf(m proto.Message) map[string]string {
+	if r, ok := m.(schema.Object); ok {
+		return r.GetMeta().GetLabels()
+	}
 	if l, ok := m.(interface{ GetLabels() map[string]string }); ok {
 		return l.GetLabels()
 	}

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/reference"
@@ -261,6 +262,9 @@ func newUser(key resource.Object, request proto.Message) user {
 			u.uses[object(kindShare, r.Name)] = true
 			u.uses[object(catalog.KindApp, r.Name)], u.uses[object(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))] = true, true
 		}
+	}
+	for _, r := range schema.References(request) {
+		u.uses[object(r.Kind, r.Name)] = true
 	}
 	switch r := request.(type) {
 	case *argonv1.CreateMachineRequest:

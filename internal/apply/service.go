@@ -11,38 +11,39 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/bytesize"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/access"
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/backups"
-	"github.com/argon-cluster/argon/internal/resource/devicepools"
 	"github.com/argon-cluster/argon/internal/resource/images"
+	resourcekinds "github.com/argon-cluster/argon/internal/resource/kinds"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/notifiers"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/shares"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/stores"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
-	"github.com/argon-cluster/argon/internal/host/bytesize"
-	"github.com/argon-cluster/argon/internal/image"
-	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
 // CallFunc authorizes, runs and audits an operation as if the client had called the RPC that takes
 // the given request. It passes run the context that the RPC would have.
 type CallFunc func(ctx context.Context, request proto.Message, run func(context.Context) (response any, _ error)) error
 
-// Service implements the operations of ResourceService. It is safe for concurrent use.
+// Service implements the operations of ApplyService. It is safe for concurrent use.
 type Service struct {
-	Env          *resource.Env
+	Env            *resource.Env
 	Images         images.Service
 	Networks       networks.Service
 	Volumes        volumes.Service
 	Machines       machines.Service
 	Apps           apps.Service
 	Shares         shares.Service
-	DevicePools    devicepools.Service
+	Resources      standard.Service
 	Secrets        secrets.Service
 	Notifiers      notifiers.Service
 	Stores         stores.Service
@@ -58,14 +59,14 @@ type Service struct {
 // NewService returns a Service that makes every change through the "call" function.
 func NewService(env *resource.Env, freezer *volumes.Freezer, call CallFunc) Service {
 	return Service{
-		Env:          env,
+		Env:            env,
 		Images:         images.Service{Env: env},
 		Networks:       networks.Service{Env: env},
 		Volumes:        volumes.Service{Env: env, Freezer: freezer},
 		Machines:       machines.Service{Env: env, Freezer: freezer},
 		Apps:           apps.Service{Env: env},
 		Shares:         shares.Service{Env: env},
-		DevicePools:    devicepools.Service{Env: env},
+		Resources:      standard.Service{Env: env, Kinds: resourcekinds.All()},
 		Secrets:        secrets.Service{Env: env},
 		Notifiers:      notifiers.Service{Env: env},
 		Stores:         stores.Service{Env: env},

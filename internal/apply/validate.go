@@ -12,13 +12,15 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
-	"github.com/argon-cluster/argon/internal/image"
 )
 
 // checkDocument finds the mistakes in a document that would otherwise fail a step after earlier
@@ -44,7 +46,7 @@ func (p *State) checkDocument(d *Document) error {
 	return nil
 }
 
-// dryRun validates the steps for networks and apps against the state that the earlier steps would
+// dryRun validates the steps against the state that the earlier steps would
 // leave. It ends without an error at the first step whose effect on later steps it cannot predict.
 func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, steps []Step) (err error) {
 	for i := 0; i < len(steps) && err == nil; i++ {
@@ -71,6 +73,11 @@ func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, step
 				st = c.assumeImage(st, request.GetSpec().GetTemplate().GetContainer())
 			}
 			st, err = c.dryRunApp(ctx, st, s, request)
+		case schema.Object:
+			if !resource.RightsOf(ctx, st).Permits(schema.Kind(s.Kind).GetWrite(), st.Project()) {
+				return nil // The step will be denied, and its other errors would reveal what exists.
+			}
+			st, err = c.Resources.Preview(ctx, st, s.mutation())
 		default:
 			return nil
 		}

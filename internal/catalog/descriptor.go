@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 )
 
 // This file defines the descriptor of a record kind. The descriptors themselves are in kinds.go.
@@ -96,7 +98,10 @@ func (t descriptor[T]) withPlaceholder(placeholder func(*argonv1.Meta) T) descri
 // in declares which field of State holds the records, and which function returns a record's index
 // keys.
 func (t descriptor[T]) in(records func(*State) *Records[T], linksOf func(T) []string) descriptor[T] {
-	t.records, t.linksOf = records, linksOf
+	t.records = records
+	if linksOf != nil {
+		t.linksOf = func(r T) []string { return appendReferenceLinks(linksOf(r), r) }
+	}
 	return t
 }
 
@@ -113,34 +118,30 @@ func (t descriptor[T]) withCloudInit(firstBoot func(T) *argonv1.CloudInit) descr
 	return t
 }
 
-func named[T interface {
-	Record
-	GetMeta() *argonv1.Meta
-}](kind string, fresh func() T, meta func(T) **argonv1.Meta) descriptor[T] {
+// named returns the descriptor of a kind whose records have a Meta.
+func named[T schema.Object](kind string) descriptor[T] {
+	var none T
 	return descriptor[T]{
 		kind:          kind,
 		transactional: true,
 		prefix:        statePrefix + kind + "/",
-		newRecord:     fresh,
+		newRecord:     func() T { return none.ProtoReflect().Type().New().Interface().(T) },
 		id:            func(r T) string { return r.GetMeta().GetId() },
 		nameOf:        func(r T) string { return r.GetMeta().GetName() },
 		prepare: func(r T) {
-			m := meta(r)
-			if *m == nil {
-				*m = &argonv1.Meta{}
+			m := cmp.Or(r.GetMeta(), &argonv1.Meta{}) // A record without a Meta is rejected for its empty ID.
+			if m.Id == "" {
+				m.Id = NewID()
 			}
-			if (*m).Id == "" {
-				(*m).Id = NewID()
-			}
-			if (*m).Created == nil {
-				(*m).Created = timestamppb.Now()
+			if m.Created == nil {
+				m.Created = timestamppb.Now()
 			}
 		},
 		revision: func(r T) int64 { return r.GetMeta().GetRevision() },
 		created:  func(r T) int64 { return r.GetMeta().GetCreatedRevision() },
 		setRevisions: func(r T, changed, created int64) {
-			if m := meta(r); *m != nil {
-				(*m).Revision, (*m).CreatedRevision = changed, created
+			if m := r.GetMeta(); m != nil {
+				m.Revision, m.CreatedRevision = changed, created
 			}
 		},
 	}
@@ -150,6 +151,9 @@ func named[T interface {
 type kind interface {
 	name() string
 	properties() properties
+	// empty returns a new record, and index returns the secondary index of the records in a state.
+	empty() Record
+	index(st *State) *tree
 	// describes reports whether r is of this kind. The other methods that take a record require it
 	// to be of this kind.
 	describes(r Record) bool
@@ -227,6 +231,10 @@ func kindOf(r Ref) kind {
 }
 
 func (t descriptor[T]) name() string { return t.kind }
+
+func (t descriptor[T]) empty() Record { return t.newRecord() }
+
+func (t descriptor[T]) index(st *State) *tree { return &t.records(st).links }
 
 func (t descriptor[T]) properties() properties {
 	return properties{inState: t.records != nil, named: t.nameOf != nil, transactional: t.transactional, leaf: t.leaf, private: t.privacy.redact != nil}

@@ -13,6 +13,7 @@
 //	names/<kind>/<name>        the ID of the record with that name
 //	unique/...                 the ID of the record that claims an address or a number
 //	tokens/<id>                a Token
+//	receipts/<caller>/<hash>   the Receipt of an API request
 //	events/<id>                an Event
 //	secrets/<name>             bytes
 //

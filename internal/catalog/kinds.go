@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -42,130 +43,88 @@ const (
 )
 
 var (
-	servers = named(KindServer,
-		func() *argonv1.Server { return &argonv1.Server{} },
-		func(r *argonv1.Server) **argonv1.Meta { return &r.Meta }).
+	servers = named[*argonv1.Server](KindServer).
 		in(func(st *State) *Records[*argonv1.Server] { return &st.Servers }, serverLinks).
 		global(always, nil).
 		asLeaf().
 		withPlaceholder(serverPlaceholder)
-	images = named(KindImage,
-		func() *argonv1.Image { return &argonv1.Image{} },
-		func(r *argonv1.Image) **argonv1.Meta { return &r.Meta }).
+	images = named[*argonv1.Image](KindImage).
 		in(func(st *State) *Records[*argonv1.Image] { return &st.Images }, imageLinks).
 		private(privacy[*argonv1.Image]{hidden: hidesImage, redact: redactImage, disable: disableImage})
-	volumes = named(KindVolume,
-		func() *argonv1.Volume { return &argonv1.Volume{} },
-		func(r *argonv1.Volume) **argonv1.Meta { return &r.Meta }).
+	volumes = named[*argonv1.Volume](KindVolume).
 		in(func(st *State) *Records[*argonv1.Volume] { return &st.Volumes }, volumeLinks)
-	machines = named(KindMachine,
-		func() *argonv1.Machine { return &argonv1.Machine{} },
-		func(r *argonv1.Machine) **argonv1.Meta { return &r.Meta }).
-		withParts(machineParts).
-		claiming(machineClaims()).
-		withCloudInit(func(m *argonv1.Machine) *argonv1.CloudInit { return m.GetSpec().GetCloudInit() }).
-		in(func(st *State) *Records[*argonv1.Machine] { return &st.Machines }, machineLinks).
-		global(publishesPorts, linkedIDs(func(st *State) *Records[*argonv1.Machine] { return &st.Machines }, published)).
-		private(privacy[*argonv1.Machine]{hidden: hidesMachine, redact: redactMachine, disable: disableMachine}).
-		withPlaceholder(machinePlaceholder)
-	checkpoints = named(KindCheckpoint,
-		func() *argonv1.Checkpoint { return &argonv1.Checkpoint{} },
-		func(r *argonv1.Checkpoint) **argonv1.Meta { return &r.Meta }).
-		withCloudInit(func(r *argonv1.Checkpoint) *argonv1.CloudInit { return r.GetMachine().GetSpec().GetCloudInit() }).
-		in(func(st *State) *Records[*argonv1.Checkpoint] { return &st.Checkpoints }, checkpointLinks).
-		private(privacy[*argonv1.Checkpoint]{hidden: hidesCheckpoint, redact: redactCheckpoint})
-	networks = named(KindNetwork,
-		func() *argonv1.Network { return &argonv1.Network{} },
-		func(r *argonv1.Network) **argonv1.Meta { return &r.Meta }).
-		claiming(networkClaims()).
-		in(func(st *State) *Records[*argonv1.Network] { return &st.Networks }, networkLinks).
-		global(needsBridge, linkedIDs(func(st *State) *Records[*argonv1.Network] { return &st.Networks }, ofNIC))
-	floatingIPs = named(KindFloatingIP,
-		func() *argonv1.FloatingIP { return &argonv1.FloatingIP{} },
-		func(r *argonv1.FloatingIP) **argonv1.Meta { return &r.Meta }).
-		claiming(floatingIPClaims()).
-		in(func(st *State) *Records[*argonv1.FloatingIP] { return &st.FloatingIPs }, floatingIPLinks)
-	firewall = named(KindFirewallRule,
-		func() *argonv1.FirewallRule { return &argonv1.FirewallRule{} },
-		func(r *argonv1.FirewallRule) **argonv1.Meta { return &r.Meta }).
-		in(func(st *State) *Records[*argonv1.FirewallRule] { return &st.Firewall }, firewallLinks)
-	apps = named(KindApp,
-		func() *argonv1.App { return &argonv1.App{} },
-		func(r *argonv1.App) **argonv1.Meta { return &r.Meta }).
+	machines = named[*argonv1.Machine](KindMachine).
+			withParts(machineParts).
+			claiming(machineClaims()).
+			withCloudInit(func(m *argonv1.Machine) *argonv1.CloudInit { return m.GetSpec().GetCloudInit() }).
+			in(func(st *State) *Records[*argonv1.Machine] { return &st.Machines }, machineLinks).
+			global(publishesPorts, linkedIDs(func(st *State) *Records[*argonv1.Machine] { return &st.Machines }, published)).
+			private(privacy[*argonv1.Machine]{hidden: hidesMachine, redact: redactMachine, disable: disableMachine}).
+			withPlaceholder(machinePlaceholder)
+	checkpoints = named[*argonv1.Checkpoint](KindCheckpoint).
+			withCloudInit(func(r *argonv1.Checkpoint) *argonv1.CloudInit { return r.GetMachine().GetSpec().GetCloudInit() }).
+			in(func(st *State) *Records[*argonv1.Checkpoint] { return &st.Checkpoints }, checkpointLinks).
+			private(privacy[*argonv1.Checkpoint]{hidden: hidesCheckpoint, redact: redactCheckpoint})
+	networks = named[*argonv1.Network](KindNetwork).
+			claiming(networkClaims()).
+			in(func(st *State) *Records[*argonv1.Network] { return &st.Networks }, networkLinks).
+			global(needsBridge, linkedIDs(func(st *State) *Records[*argonv1.Network] { return &st.Networks }, ofNIC))
+	floatingIPs = named[*argonv1.FloatingIP](KindFloatingIP).
+			claiming(floatingIPClaims()).
+			in(func(st *State) *Records[*argonv1.FloatingIP] { return &st.FloatingIPs }, floatingIPLinks)
+	firewall = named[*argonv1.FirewallRule](KindFirewallRule).
+			in(func(st *State) *Records[*argonv1.FirewallRule] { return &st.Firewall }, firewallLinks)
+	apps = named[*argonv1.App](KindApp).
 		claiming(appClaims()).
 		in(func(st *State) *Records[*argonv1.App] { return &st.Apps }, appLinks).
 		private(privacy[*argonv1.App]{hidden: hidesApp, redact: redactApp, disable: disableApp})
-	secrets = named(KindSecret,
-		func() *argonv1.Secret { return &argonv1.Secret{} },
-		func(r *argonv1.Secret) **argonv1.Meta { return &r.Meta }).
+	secrets = named[*argonv1.Secret](KindSecret).
 		in(func(st *State) *Records[*argonv1.Secret] { return &st.Secrets }, secretLinks).
 		private(privacy[*argonv1.Secret]{redact: redactSecret})
-	stores = named(KindStore,
-		func() *argonv1.Store { return &argonv1.Store{} },
-		func(r *argonv1.Store) **argonv1.Meta { return &r.Meta }).
+	stores = named[*argonv1.Store](KindStore).
 		in(func(st *State) *Records[*argonv1.Store] { return &st.Stores }, storeLinks).
 		global(always, linkedIDs(func(st *State) *Records[*argonv1.Store] { return &st.Stores }, anyStore)).
 		asLeaf()
 
-	projects = named(KindProject,
-		func() *argonv1.Project { return &argonv1.Project{} },
-		func(r *argonv1.Project) **argonv1.Meta { return &r.Meta }).
-		in(func(st *State) *Records[*argonv1.Project] { return &st.Projects }, nameLinks).
-		asLeaf().
-		claiming(projectClaims())
+	projects = named[*argonv1.Project](KindProject).
+			in(func(st *State) *Records[*argonv1.Project] { return &st.Projects }, nameLinks).
+			asLeaf().
+			claiming(projectClaims())
 	// Every server authenticates its own callers, and so receives all users, groups and credentials.
-	users = named(KindUser,
-		func() *argonv1.User { return &argonv1.User{} },
-		func(r *argonv1.User) **argonv1.Meta { return &r.Meta }).
+	users = named[*argonv1.User](KindUser).
 		in(func(st *State) *Records[*argonv1.User] { return &st.Users }, nameLinks).
 		asLeaf().
 		global(always, allIDs(func(st *State) *Records[*argonv1.User] { return &st.Users })).
 		private(privacy[*argonv1.User]{hidden: always[*argonv1.User], redact: redactUser})
-	groups = named(KindGroup,
-		func() *argonv1.Group { return &argonv1.Group{} },
-		func(r *argonv1.Group) **argonv1.Meta { return &r.Meta }).
+	groups = named[*argonv1.Group](KindGroup).
 		in(func(st *State) *Records[*argonv1.Group] { return &st.Groups }, nameLinks).
 		asLeaf().
 		global(always, allIDs(func(st *State) *Records[*argonv1.Group] { return &st.Groups }))
-	credentials = named(KindCredential,
-		func() *argonv1.Credential { return &argonv1.Credential{} },
-		func(r *argonv1.Credential) **argonv1.Meta { return &r.Meta }).
-		in(func(st *State) *Records[*argonv1.Credential] { return &st.Credentials }, nameLinks).
-		asLeaf().
-		global(always, allIDs(func(st *State) *Records[*argonv1.Credential] { return &st.Credentials }))
-	tasks = named(KindTask,
-		func() *argonv1.Task { return &argonv1.Task{} },
-		func(r *argonv1.Task) **argonv1.Meta { return &r.Meta }).
+	credentials = named[*argonv1.Credential](KindCredential).
+			in(func(st *State) *Records[*argonv1.Credential] { return &st.Credentials }, nameLinks).
+			asLeaf().
+			global(always, allIDs(func(st *State) *Records[*argonv1.Credential] { return &st.Credentials }))
+	tasks = named[*argonv1.Task](KindTask).
 		in(func(st *State) *Records[*argonv1.Task] { return &st.Tasks }, nameLinks).
 		asLeaf()
-	notifiers = named(KindNotifier,
-		func() *argonv1.Notifier { return &argonv1.Notifier{} },
-		func(r *argonv1.Notifier) **argonv1.Meta { return &r.Meta }).
-		in(func(st *State) *Records[*argonv1.Notifier] { return &st.Notifiers }, nameLinks).
-		asLeaf().
-		private(privacy[*argonv1.Notifier]{redact: redactNotifier})
-	devicePools = named(KindDevicePool,
-		func() *argonv1.DevicePool { return &argonv1.DevicePool{} },
-		func(r *argonv1.DevicePool) **argonv1.Meta { return &r.Meta }).
-		in(func(st *State) *Records[*argonv1.DevicePool] { return &st.DevicePools }, nameLinks).
-		asLeaf()
-	backupTargets = named(KindBackupTarget,
-		func() *argonv1.BackupTarget { return &argonv1.BackupTarget{} },
-		func(r *argonv1.BackupTarget) **argonv1.Meta { return &r.Meta }).
-		in(func(st *State) *Records[*argonv1.BackupTarget] { return &st.BackupTargets }, nameLinks).
-		asLeaf().
-		private(privacy[*argonv1.BackupTarget]{redact: redactBackupTarget})
+	notifiers = named[*argonv1.Notifier](KindNotifier).
+			in(func(st *State) *Records[*argonv1.Notifier] { return &st.Notifiers }, nameLinks).
+			asLeaf().
+			private(privacy[*argonv1.Notifier]{redact: redactNotifier})
+	devicePools = named[*catalogv1.DevicePool](KindDevicePool).
+			in(func(st *State) *Records[*catalogv1.DevicePool] { return &st.DevicePools }, nameLinks).
+			asLeaf()
+	backupTargets = named[*argonv1.BackupTarget](KindBackupTarget).
+			in(func(st *State) *Records[*argonv1.BackupTarget] { return &st.BackupTargets }, nameLinks).
+			asLeaf().
+			private(privacy[*argonv1.BackupTarget]{redact: redactBackupTarget})
 
-	backupPolicies = named(KindBackupPolicy,
-		func() *argonv1.BackupPolicy { return &argonv1.BackupPolicy{} },
-		func(r *argonv1.BackupPolicy) **argonv1.Meta { return &r.Meta }).
-		in(func(st *State) *Records[*argonv1.BackupPolicy] { return &st.BackupPolicies }, nameLinks).
-		asLeaf()
+	backupPolicies = named[*argonv1.BackupPolicy](KindBackupPolicy).
+			in(func(st *State) *Records[*argonv1.BackupPolicy] { return &st.BackupPolicies }, nameLinks).
+			asLeaf()
 
-	backupJobs = named(KindBackupJob,
-		func() *argonv1.BackupJob { return &argonv1.BackupJob{} },
-		func(r *argonv1.BackupJob) **argonv1.Meta { return &r.Meta }).
-		in(func(st *State) *Records[*argonv1.BackupJob] { return &st.BackupJobs }, backupJobLinks)
+	backupJobs = named[*argonv1.BackupJob](KindBackupJob).
+			in(func(st *State) *Records[*argonv1.BackupJob] { return &st.BackupJobs }, backupJobLinks)
 
 	// clients holds client certificates. Two certificates of the same client share a name.
 	clients = descriptor[*argonv1.ClientCertificate]{

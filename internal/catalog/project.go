@@ -84,10 +84,15 @@ func (st *State) IDOfName(kind, project, name string) string {
 	if k == nil {
 		return ""
 	}
-	if !OwnedByProjects(kind) {
-		project = ""
+	return k.idOfName(st, scopeOf(kind, project), name)
+}
+
+// scopeOf returns the project in which a name of a kind is resolved, which is "" for a cluster-wide kind.
+func scopeOf(kind, project string) string {
+	if OwnedByProjects(kind) {
+		return project
 	}
-	return k.idOfName(st, project, name)
+	return ""
 }
 
 func (t descriptor[T]) idOfName(st *State, project, name string) string {

@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -38,7 +39,7 @@ type State struct {
 	Credentials  Records[*argonv1.Credential]
 	Tasks        Records[*argonv1.Task]
 	Notifiers    Records[*argonv1.Notifier]
-	DevicePools  Records[*argonv1.DevicePool]
+	DevicePools  Records[*catalogv1.DevicePool]
 
 	BackupTargets  Records[*argonv1.BackupTarget]
 	BackupPolicies Records[*argonv1.BackupPolicy]

@@ -18,17 +18,18 @@ import (
 )
 
 const (
-	prefix        = "/argon/"
-	schemaKey     = prefix + "schema"
-	statePrefix   = prefix + "state/"
-	clusterKey    = statePrefix + "cluster"
-	leasePrefix   = statePrefix + "lease/"
-	namesPrefix   = prefix + "names/"
-	uniquePrefix  = prefix + "unique/"
-	tokensPrefix  = prefix + "tokens/"
-	eventsPrefix  = prefix + "events/"
-	auditPrefix   = prefix + "audit/"
-	secretsPrefix = prefix + "secrets/"
+	prefix         = "/argon/"
+	schemaKey      = prefix + "schema"
+	statePrefix    = prefix + "state/"
+	clusterKey     = statePrefix + "cluster"
+	leasePrefix    = statePrefix + "lease/"
+	namesPrefix    = prefix + "names/"
+	uniquePrefix   = prefix + "unique/"
+	tokensPrefix   = prefix + "tokens/"
+	eventsPrefix   = prefix + "events/"
+	auditPrefix    = prefix + "audit/"
+	secretsPrefix  = prefix + "secrets/"
+	receiptsPrefix = prefix + "receipts/"
 	// fullKey exists while the catalog is full.
 	fullKey = statePrefix + "full"
 	// For contentPrefix and contentOfPrefix, see content.go.

@@ -36,8 +36,8 @@ type Txn struct {
 // Txn starts a transaction.
 func (s *Store) Txn() *Txn { return &Txn{store: s} }
 
-// Create adds the creation of a record; see Table.Create.
-func (x *Txn) Create(r Record) *Txn { return x.add(r, creating) }
+// Create adds the creation of a record; see Table.Create. Like Put, it refuses the kinds in schema.Kinds.
+func (x *Txn) Create(r Record) *Txn { return x.refuseSpec(r).add(r, creating) }
 
 // OnWrite makes Create and Put pass each record to prepare first, which may modify the record.
 func (x *Txn) OnWrite(prepare func(r Record, created bool)) *Txn {
@@ -67,7 +67,7 @@ func (x *Txn) Preview(st *State) (next *State, writes []Write) {
 }
 
 // Put adds the update of a record; see Table.Put.
-func (x *Txn) Put(r Record) *Txn { return x.add(r, putting) }
+func (x *Txn) Put(r Record) *Txn { return x.refuseSpec(r).add(r, putting) }
 
 // Touch adds a write of r with its content unchanged. It does nothing if the transaction already
 // changes that record.
@@ -75,7 +75,7 @@ func (x *Txn) Touch(r Record) *Txn {
 	if c, err := changeOf(r, putting); err == nil && x.covers(c.key) {
 		return x
 	}
-	return x.Put(r)
+	return x.add(r, putting)
 }
 
 // Require makes the transaction fail if r has changed since it was read. Unlike Touch, it writes nothing, so
@@ -146,6 +146,15 @@ func (x *Txn) WhileLost(serverID string, revision int64) *Txn {
 		{key: servers.key(serverID), revision: revision, refused: conflict},
 	}})
 	return x
+}
+
+// DryRun drops the writes that have been added, and keeps their conditions. Commit then changes nothing, but fails
+// exactly if the real commit would.
+func (x *Txn) DryRun() {
+	growing := grows(x.changes, contentChangesOf(x.changes))
+	for i, c := range x.changes {
+		x.changes[i] = change{what: c.what, key: c.key, guards: c.guards, grows: growing}
+	}
 }
 
 // Empty reports whether there is nothing to commit.

@@ -63,7 +63,7 @@ func newApplyTester(t *testing.T) *applyTester {
 func (a *applyTester) applyTwice(text string) error {
 	text = strings.ReplaceAll(text, sampleRepository, a.repository)
 	ctx, req := a.t.Context(), &argonv1.PlanApplyRequest{Files: manifest(text)}
-	plan, err := a.client.Resources.PlanApply(ctx, req)
+	plan, err := a.client.Documents.PlanApply(ctx, req)
 	if err != nil || len(plan.GetSteps()) == 0 {
 		return err
 	}
@@ -72,7 +72,7 @@ func (a *applyTester) applyTwice(text string) error {
 	if err := applycmd.Execute(ctx, sess, a.client, req.GetFiles(), plan, wait, noPruning); err != nil {
 		return err
 	}
-	if again, err := a.client.Resources.PlanApply(ctx, req); err != nil || len(again.GetSteps()) > 0 {
+	if again, err := a.client.Documents.PlanApply(ctx, req); err != nil || len(again.GetSteps()) > 0 {
 		a.t.Errorf("%s\nfirst apply: %v\nsecond apply: %v, error %v", text, plan.GetSteps(), again.GetSteps(), err)
 	}
 	return nil

@@ -9,9 +9,12 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"sigs.k8s.io/yaml"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
@@ -260,6 +263,17 @@ func isDuration(f protoreflect.FieldDescriptor) bool {
 // fieldPath is the path from a request to one of its fields.
 type fieldPath []protoreflect.FieldDescriptor
 
+// documentPaths returns the paths of the fields in a document. That of a resource has no meta and no status.
+func documentPaths(request proto.Message) []fieldPath {
+	paths := fieldPaths(request.ProtoReflect().Descriptor(), nil)
+	if schema.KindOf(request) == "" {
+		return paths
+	}
+	meta := new(argonv1.Meta).ProtoReflect().Descriptor().Fields()
+	paths = slices.DeleteFunc(paths, func(p fieldPath) bool { return p[0].Name() != "spec" })
+	return append(paths, fieldPath{meta.ByName("name")}, fieldPath{meta.ByName("labels")}, fieldPath{meta.ByName("deletion_protection")})
+}
+
 func fieldPaths(m protoreflect.MessageDescriptor, parent fieldPath) (paths []fieldPath) {
 	for i := range m.Fields().Len() {
 		f := m.Fields().Get(i)
@@ -349,7 +363,7 @@ func TestApplyIsIdempotent(t *testing.T) {
 		if err != nil || len(baseDocuments[kind]) == 0 {
 			t.Fatalf("kind %s needs a base document (error: %v)", kind, err)
 		}
-		for _, path := range fieldPaths(documents[0].Request.ProtoReflect().Descriptor(), nil) {
+		for _, path := range documentPaths(documents[0].Request) {
 			f := path[len(path)-1]
 			samples := samplesFor(f)
 			if len(samples) == 0 {

@@ -15,15 +15,16 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
-	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/rpc"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
 // apiServer serves the real API over a real catalog. It runs no workloads and no controller. A stub
@@ -131,7 +132,7 @@ func (s *apiServer) addFixtures() {
 		}
 		s.must(store.Images.Create(ctx, i))
 	}
-	s.must(store.Txn().Create(&argonv1.DevicePool{Meta: meta("sample"), Spec: &argonv1.DevicePoolSpec{PciIds: []string{"10de:2204"}}}).Commit(ctx))
+	s.must(store.Txn().CreateWithSpec(&catalogv1.DevicePool{Meta: meta("sample"), Spec: &argonv1.DevicePoolSpec{PciIds: []string{"10de:2204"}}}).Commit(ctx))
 	for _, name := range []string{"key", "cert"} {
 		s.must(store.Secrets.Create(ctx, &argonv1.Secret{Meta: meta(name), Values: []*argonv1.SecretValue{{Version: 7}}}))
 	}

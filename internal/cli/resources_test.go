@@ -99,16 +99,16 @@ func TestGetAndDiff(t *testing.T) {
 	a.expect("{kind: volume, name: data, bogus: 1}", "diff -f -", 2, "bogus")
 }
 
-func TestListResourcesByPages(t *testing.T) {
+func TestListDocumentsByPages(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
 	a.must(a.applyTwice("{kind: volume, name: more, sizeBytes: 8MiB}"))
 	list := func(size uint32) (names []string, pages int) {
-		counted := func(ctx context.Context, req *argonv1.ListResourcesRequest) (*argonv1.ListResourcesResponse, error) {
+		counted := func(ctx context.Context, req *argonv1.ListDocumentsRequest) (*argonv1.ListDocumentsResponse, error) {
 			pages++
-			return a.client.Resources.ListResources(ctx, req)
+			return a.client.Documents.ListDocuments(ctx, req)
 		}
-		for r, err := range client.All(t.Context(), counted, &argonv1.ListResourcesRequest{PageSize: size}, (*argonv1.ListResourcesResponse).GetResources) {
+		for r, err := range client.All(t.Context(), counted, &argonv1.ListDocumentsRequest{PageSize: size}, (*argonv1.ListDocumentsResponse).GetResources) {
 			a.must(err)
 			names = append(names, r.GetKind()+" "+r.GetName())
 		}
@@ -121,15 +121,15 @@ func TestListResourcesByPages(t *testing.T) {
 	if got, pages := list(1); !slices.Equal(got, want) || pages != len(want) {
 		t.Errorf("got %v in %d pages, want %v with one page each", got, pages, want)
 	}
-	if _, err := a.client.Resources.ListResources(t.Context(), &argonv1.ListResourcesRequest{PageToken: "%"}); connect.CodeOf(err) != connect.CodeInvalidArgument {
+	if _, err := a.client.Documents.ListDocuments(t.Context(), &argonv1.ListDocumentsRequest{PageToken: "%"}); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("invalid page token: got %v, want invalid_argument", err)
 	}
 }
 
-func TestWatchResources(t *testing.T) {
+func TestWatchDocuments(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
-	stream, err := a.client.Resources.WatchResources(t.Context(), &argonv1.WatchResourcesRequest{Query: &argonv1.ListResourcesRequest{Kind: "volume", PageSize: 1}}) // a watch ignores the page size
+	stream, err := a.client.Documents.WatchDocuments(t.Context(), &argonv1.WatchDocumentsRequest{Query: &argonv1.ListDocumentsRequest{Kind: "volume", PageSize: 1}}) // a watch ignores the page size
 	a.must(err)
 	defer stream.Close()
 	for want := 1; want <= 2; want++ {
@@ -145,7 +145,7 @@ func TestApplyThroughAPI(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
 	run := func(text string, steps ...*argonv1.ApplyStep) error {
-		stream, err := a.client.Resources.Apply(t.Context(), &argonv1.ApplyRequest{Files: manifest(text), Steps: steps})
+		stream, err := a.client.Documents.Apply(t.Context(), &argonv1.ApplyRequest{Files: manifest(text), Steps: steps})
 		a.must(err)
 		defer stream.Close()
 		for stream.Receive() {
@@ -164,7 +164,7 @@ func TestApplyThroughAPI(t *testing.T) {
 	}
 
 	const change = "{kind: machine, name: m, labels: {a: b}}"
-	plan, err := a.client.Resources.PlanApply(t.Context(), &argonv1.PlanApplyRequest{Files: manifest(change)})
+	plan, err := a.client.Documents.PlanApply(t.Context(), &argonv1.PlanApplyRequest{Files: manifest(change)})
 	a.must(err)
 	a.must(run("{kind: machine, name: m, labels: {c: d}}"))
 	if err := run(change, plan.GetSteps()...); client.DetailOf(err).GetReason() != argonv1.ErrorReason_ERROR_REASON_CONFLICT {
@@ -238,7 +238,7 @@ func TestPrune(t *testing.T) {
 		{"used-1", shop, argonv1.ErrorReason_ERROR_REASON_CONFLICT},
 		{"old", shop, argonv1.ErrorReason_ERROR_REASON_WOULD_LOSE_DATA},
 	} {
-		_, err := a.client.Resources.Prune(t.Context(), &argonv1.PruneRequest{Files: manifest(keep), Selector: tt.selector, Kind: "volume", Name: tt.name})
+		_, err := a.client.Documents.Prune(t.Context(), &argonv1.PruneRequest{Files: manifest(keep), Selector: tt.selector, Kind: "volume", Name: tt.name})
 		if got := client.DetailOf(err).GetReason(); got != tt.want {
 			t.Errorf("prune volume %s with selector %v: got %v, want %v", tt.name, tt.selector, err, tt.want)
 		}
@@ -271,7 +271,7 @@ func TestPruneKeepsClones(t *testing.T) {
 	a.argon("", "machine", "clone", "vm", "twin", "--stopped", "--no-wait")
 	a.expect("", "get machine -l role=db", 0, "twin") // firewall rules that select the source also cover the clone
 	a.expect(source, diff, 0, kept)
-	_, err := a.client.Resources.Prune(t.Context(), &argonv1.PruneRequest{Files: manifest(source), Selector: map[string]string{"stack": "shop"}, Kind: "machine", Name: "twin"})
+	_, err := a.client.Documents.Prune(t.Context(), &argonv1.PruneRequest{Files: manifest(source), Selector: map[string]string{"stack": "shop"}, Kind: "machine", Name: "twin"})
 	if client.DetailOf(err).GetReason() != argonv1.ErrorReason_ERROR_REASON_CONFLICT {
 		t.Errorf("prune the clone: got %v, want a conflict", err)
 	}

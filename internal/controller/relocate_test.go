@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
@@ -23,8 +24,8 @@ func equipped(servers ...string) fixture {
 			Devices: []*argonv1.HostDevice{{Address: "1", Id: "new"}, {Address: "2", Id: "old"}},
 		}
 	}
-	f.DevicePools.Put("any", &argonv1.DevicePool{Meta: meta("any"), Spec: &argonv1.DevicePoolSpec{PciIds: []string{"new", "old"}}})
-	f.DevicePools.Put("new", &argonv1.DevicePool{Meta: meta("new"), Spec: &argonv1.DevicePoolSpec{PciIds: []string{"new"}}})
+	f.DevicePools.Put("any", &catalogv1.DevicePool{Meta: meta("any"), Spec: &argonv1.DevicePoolSpec{PciIds: []string{"new", "old"}}})
+	f.DevicePools.Put("new", &catalogv1.DevicePool{Meta: meta("new"), Spec: &argonv1.DevicePoolSpec{PciIds: []string{"new"}}})
 	return f
 }
 

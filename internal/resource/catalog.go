@@ -82,6 +82,13 @@ func (env *Env) DryRun(ctx context.Context, st *catalog.State, plan func(*catalo
 // in the transaction are detected. The function must therefore also add any record that it depends
 // on but does not change.
 func (env *Env) Update(ctx context.Context, plan func(st *catalog.State, txn *catalog.Txn) error) error {
+	return env.UpdateOrValidate(ctx, false, plan)
+}
+
+// UpdateOrValidate is like Update. If validateOnly is set, it returns the same errors but changes nothing.
+func (env *Env) UpdateOrValidate(
+	ctx context.Context, validateOnly bool, plan func(*catalog.State, *catalog.Txn) error,
+) error {
 	for attempt := range maxUpdateAttempts {
 		// Spread out callers that contend for one record, such as a project with a quota.
 		if attempt > 1 {
@@ -98,6 +105,9 @@ func (env *Env) Update(ctx context.Context, plan func(st *catalog.State, txn *ca
 			return err
 		}
 		txn.LimitGrowth(st)
+		if validateOnly {
+			txn.DryRun()
+		}
 		bounded, cancel := env.Store.WithTimeout(ctx)
 		err = txn.Commit(bounded)
 		cancel()

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // This file implements pagination. Items are listed in key order, and a page token is the key of
@@ -60,9 +61,14 @@ func ReadToken(token string) (key string, err error) {
 // ByNames returns an iterator function to pass to Page. It yields the records whose names start
 // with prefix, in name order.
 func ByNames[R interface{ GetMeta() *argonv1.Meta }](records *catalog.Records[R], prefix string) func(string) iter.Seq2[string, R] {
+	return WithPrefix(func(name string) iter.Seq[R] { return catalog.NamedFrom(records, name) }, prefix)
+}
+
+// WithPrefix is like ByNames, for a function that yields records in name order, starting at a given name.
+func WithPrefix[R record.Named](sorted func(string) iter.Seq[R], prefix string) func(string) iter.Seq2[string, R] {
 	return func(from string) iter.Seq2[string, R] {
 		return func(yield func(string, R) bool) {
-			for r := range catalog.NamedFrom(records, max(from, prefix)) {
+			for r := range sorted(max(from, prefix)) {
 				if name := r.GetMeta().GetName(); !strings.HasPrefix(name, prefix) || !yield(name, r) {
 					return
 				}

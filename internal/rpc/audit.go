@@ -18,12 +18,14 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/access"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // This file writes the audit log. Requests and error messages may contain secrets, so an audit
@@ -97,13 +99,16 @@ func (c auditedCall) result(ctx context.Context) (result argonv1.AuditResult, re
 
 // entry returns the audit entry of a call, or nil if the call is not recorded.
 func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID string) *argonv1.Event {
-	caller, perm := resource.CallerFrom(ctx), permissionOf(c.procedure)
+	caller, perm := resource.CallerFrom(ctx), permissionFor(c.procedure, c.request)
 	result, reason := c.result(ctx)
 	denied := result == argonv1.AuditResult_AUDIT_RESULT_DENIED
 	login, isLogin := c.request.(*argonv1.LoginRequest)
+	mutation, isMutation := c.request.(standard.Mutation)
 	session, _ := c.response.(*argonv1.LoginResponse)
 	switch {
 	case perm == nil, caller.Kind == resource.Server, session.GetPending(), !denied && !audited(c.procedure):
+		return nil
+	case isMutation && mutation.GetValidateOnly() && !denied:
 		return nil
 	case isLogin: // An unknown user name is not recorded, because it is often a mistyped password.
 		c.user = cmp.Or(session.GetUser().GetUser(), catalog.Named(&st.Users, login.GetPassword().GetUser())).GetMeta().GetName()
@@ -114,7 +119,7 @@ func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID stri
 		result = argonv1.AuditResult_AUDIT_RESULT_STARTED
 	}
 	e := &argonv1.Event{
-		Severity: argonv1.Severity_SEVERITY_INFO, Kind: record.AuditKind, ServerId: serverID, Reason: path.Base(c.procedure),
+		Severity: argonv1.Severity_SEVERITY_INFO, Kind: record.AuditKind, ServerId: serverID, Reason: c.operation(perm),
 		Message: "requested by " + c.actor(st, caller, serverID),
 		Audit: &argonv1.AuditEntry{
 			User: c.user, Credential: c.credential, SourceAddress: caller.Address, Resource: perm.GetResource(),
@@ -133,6 +138,16 @@ func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID stri
 		e.Severity, e.Message = argonv1.Severity_SEVERITY_WARNING, e.GetMessage()+"; "+record.FormatEnum(result)
 	}
 	return e
+}
+
+// operation names the call. The name of a standard method includes the kind, as in "CreateDevicePool".
+func (c auditedCall) operation(perm *argonv1.Permission) string {
+	name := path.Base(c.procedure)
+	if !perm.GetPerKind() || schema.Kind(perm.GetResource()) == nil {
+		return name
+	}
+	verb, _, _ := strings.Cut(name, "Resource")
+	return verb + string(proto.MessageName(schema.New(perm.GetResource())).Name())
 }
 
 func (c auditedCall) actor(st *catalog.State, caller resource.Caller, serverID string) string {
@@ -218,15 +233,22 @@ func auditBuckets(ctx context.Context, st *catalog.State, e *argonv1.AuditEntry)
 // subjectOf returns the escaped name of the object that a request refers to, or "" if there is
 // none.
 func subjectOf(request protoreflect.Message) string {
+	if _, name := schema.Subject(request.Interface()); name != "" {
+		return escapeName(name)
+	}
 	for _, name := range []protoreflect.Name{"name", "machine", "volume", "client", "server", "header", "start", "user", "group"} {
 		switch f := request.Descriptor().Fields().ByName(name); {
 		case f == nil || f.IsList() || f.IsMap() || !request.Has(f):
 		case f.Kind() == protoreflect.MessageKind:
 			return subjectOf(request.Get(f).Message())
 		case f.Kind() == protoreflect.StringKind:
-			quoted := fmt.Sprintf("%.130q", request.Get(f).String())
-			return quoted[1 : len(quoted)-1]
+			return escapeName(request.Get(f).String())
 		}
 	}
 	return ""
+}
+
+func escapeName(name string) string {
+	quoted := fmt.Sprintf("%.130q", name)
+	return quoted[1 : len(quoted)-1]
 }

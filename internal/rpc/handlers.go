@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/servers"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/support"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/resource/watch"
@@ -181,16 +182,24 @@ func (h machineHandler) CreateMachineFromUrl(
 	return serverStream(ctx, req, stream, h.Service.CreateMachineFromUrl)
 }
 
-type resourceHandler struct {
+type applyHandler struct {
 	apply.Service
 	compose.Uploads
 }
 
-func (h resourceHandler) Apply(
+func (h applyHandler) Apply(
 	ctx context.Context, req *argonv1.ApplyRequest, stream *connect.ServerStream[argonv1.ApplyResponse],
 ) error {
 	return serverStream(ctx, req, stream, h.Service.Apply)
 }
+
+func (h applyHandler) WatchDocuments(
+	ctx context.Context, req *argonv1.WatchDocumentsRequest, stream *connect.ServerStream[argonv1.WatchDocumentsResponse],
+) error {
+	return serverStream(ctx, req, stream, h.Service.WatchDocuments)
+}
+
+type resourceHandler struct{ standard.Service }
 
 func (h resourceHandler) WatchResources(
 	ctx context.Context, req *argonv1.WatchResourcesRequest, stream *connect.ServerStream[argonv1.WatchResourcesResponse],

@@ -37,7 +37,7 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (res connect.AnyResponse, err error) {
 		c := i.api.begin(ctx, req.Spec().Procedure, req.Any())
 		if err = i.admit(ctx, c.procedure); err == nil {
-			err = i.api.authorizeObject(ctx, c.procedure, c.request)
+			err = i.api.authorizeRequest(ctx, c.procedure, c.request)
 		}
 		if err == nil {
 			err = checkRequest(ctx, req.Peer(), c.request)
@@ -79,7 +79,7 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 			defer func() { i.api.requestMemory.Release(c.user, cost) }()
 			checked := &checkedStream{conn, ctx, func(first any) (err error) {
 				c.request = first
-				if err := i.api.authorizeObject(ctx, c.procedure, first); err != nil {
+				if err := i.api.authorizeRequest(ctx, c.procedure, first); err != nil {
 					return err
 				}
 				i.api.audit(ctx, c.opening())
@@ -113,6 +113,9 @@ func (a *API) callOnBehalf(ctx context.Context, request proto.Message, run func(
 		ctx = resource.WithProject(ctx, "")
 	}
 	if c.err = a.authorize(ctx, c.procedure); c.err == nil {
+		c.err = a.authorizeRequest(ctx, c.procedure, request)
+	}
+	if c.err == nil {
 		c.err = taskInterceptor{a}.unary(ctx, c.procedure, request, run)
 	}
 	a.audit(ctx, c)

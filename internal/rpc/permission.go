@@ -12,10 +12,11 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -51,6 +52,35 @@ func permissionOf(procedure string) *argonv1.Permission {
 	return perm
 }
 
+// permissionFor is like permissionOf. For a standard method, it returns the permission of the kind in the request.
+// The handlers reject unknown kinds.
+func permissionFor(procedure string, request any) *argonv1.Permission {
+	perm := permissionOf(procedure)
+	name, _ := schema.Subject(request)
+	kind := schema.Kind(name)
+	if !perm.GetPerKind() || kind == nil {
+		return perm
+	}
+	declared := kind.GetWrite()
+	if perm.GetVerb() == argonv1.Verb_VERB_READ {
+		declared = kind.GetRead()
+	}
+	perm = proto.CloneOf(perm)
+	perm.Resource, perm.Scope, perm.Role = name, declared.GetScope(), declared.GetRole()
+	return perm
+}
+
+// authorizeRequest makes the checks that depend on the content of a request. It follows authorize.
+func (a *API) authorizeRequest(ctx context.Context, procedure string, request any) error {
+	perm := permissionFor(procedure, request)
+	if !perm.GetPerKind() {
+		return a.authorizeObject(ctx, procedure, request)
+	}
+	return a.confirmDenial(ctx, func(_ *resource.Env, st *catalog.State) error {
+		return cmp.Or(checkRole(ctx, st, perm), checkProject(st, perm))
+	})
+}
+
 // procedureAt returns the RPC whose permission applies to a URL path.
 func procedureAt(path string) string {
 	if path == vncPath {
@@ -70,7 +100,7 @@ func takesProject(perm *argonv1.Permission) bool {
 }
 
 // authorize returns an error unless the caller may call the procedure. Access to the specific
-// object is checked later by authorizeObject, once the request has been read.
+// object is checked later by authorizeRequest, once the request has been read.
 func (a *API) authorize(ctx context.Context, procedure string) error {
 	c, perm := resource.CallerFrom(ctx), permissionOf(procedure)
 	switch {

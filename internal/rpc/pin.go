@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -23,7 +24,7 @@ const maxHeaderPins = 64
 
 // pinRequest pins each object that a request names, to the ID in the request's header if there is one.
 func pinRequest(ctx context.Context, req any) context.Context {
-	perm := permissionOf(callInfo(ctx).Spec().Procedure)
+	perm := permissionFor(callInfo(ctx).Spec().Procedure, req)
 	objects := namedObjects(req.(proto.Message), perm)
 	if !actsOnProject(perm) { // The caller may have no role in the project.
 		objects = slices.DeleteFunc(objects, func(r resource.Object) bool { return catalog.OwnedByProjects(r.Kind) })
@@ -47,6 +48,9 @@ func pinAll(ctx context.Context, objects []resource.Object, ids map[resource.Obj
 
 // namedObjects interprets each string in a request as a name. A pin of an unknown kind has no effect.
 func namedObjects(request proto.Message, perm *argonv1.Permission) (objects []resource.Object) {
+	if kind, name := schema.Subject(request); perm.GetPerKind() && schema.Kind(kind) != nil {
+		return []resource.Object{{Kind: kind, Name: name}}
+	}
 	for field, value := range request.ProtoReflect().Range {
 		if name, ok := value.Interface().(string); ok {
 			objects = append(objects, resource.Object{Kind: kindNamedBy(field, perm), Name: name})

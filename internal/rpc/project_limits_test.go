@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 )
 
 func TestConcurrentImportsAreLimited(t *testing.T) {
@@ -44,11 +44,11 @@ func TestCallsInProgressAreLimited(t *testing.T) {
 		editor.fails("too many of your requests", method, "{}")
 	}
 	editor.ok("ListVolumes", "{}")
-	selector := &argonv1.ListResourcesRequest{Kind: "app", Selector: map[string]string{}}
+	selector := &argonv1.ListDocumentsRequest{Kind: "app", Selector: map[string]string{}}
 	for i := range 100 {
 		selector.Selector[fmt.Sprint(i)] = strings.Repeat("x", 4000)
 	}
-	editor.fails("too many of your requests", "WatchResources", `{"query": %s}`, protojson.Format(selector))
+	editor.fails("too many of your requests", "WatchDocuments", `{"query": %s}`, protojson.Format(selector))
 	w.member("other", authz.Editor, "shop").ok("PlanApply", "%s", files)
 	w.api.requestMemory.Release("editor", minDocumentCost)
 	for _, method := range []string{"PlanApply", "Apply", "PlanApply"} { // Each call must release its share.

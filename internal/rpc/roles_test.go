@@ -14,11 +14,13 @@ import (
 
 	"connectrpc.com/connect"
 	"github.com/rogpeppe/go-internal/diff"
+	"google.golang.org/protobuf/encoding/protojson"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 var updateRoles = flag.Bool("update", false, "rewrite testdata/roles.txt")
@@ -51,12 +53,12 @@ func TestRoleTable(t *testing.T) {
 	w.setPeers(unreachablePeers{})
 
 	table := rolesHeader + fmt.Sprintf("%-44s%-9s%-9s%-9s%s\n", "", "login", "inside", "outside", "cluster")
-	for _, procedure := range append(all, logout) {
-		name, row := path.Base(procedure), fmt.Sprintf("%-44s", strings.TrimPrefix(procedure, apiPrefix))
+	addRow := func(title, name, body string) {
+		row := fmt.Sprintf("%-44s", title)
 		for i, column := range columns {
 			marks := []byte([]string{"an", "voea"}[min(i, 1)])
 			for k, caller := range column {
-				_, err := caller.in("shop").try(name, "%s", cmp.Or(bodies[name], "{}"))
+				_, err := caller.in("shop").try(name, "%s", body)
 				if code := connect.CodeOf(err); code == connect.CodePermissionDenied || code == connect.CodeUnauthenticated {
 					marks[k] = '-'
 				}
@@ -64,6 +66,20 @@ func TestRoleTable(t *testing.T) {
 			row += fmt.Sprintf("%-9s", marks)
 		}
 		table += strings.TrimSpace(row) + "\n"
+	}
+	for _, procedure := range append(all, logout) {
+		name := path.Base(procedure)
+		if !permissionOf(procedure).GetPerKind() {
+			addRow(strings.TrimPrefix(procedure, apiPrefix), name, cmp.Or(bodies[name], "{}"))
+			continue
+		}
+		for _, kind := range schema.Kinds() {
+			body := fmt.Sprintf(`{"kind": %q}`, kind)
+			if methodOf(procedure).Input().Fields().ByName("resource") != nil {
+				body = fmt.Sprintf(`{"resource": %s}`, protojson.Format(schema.Wrap(schema.New(kind))))
+			}
+			addRow(name+" "+kind, name, body)
+		}
 	}
 	const file = "testdata/roles.txt"
 	if *updateRoles {

@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/clusters"
 	"github.com/argon-cluster/argon/internal/resource/devicepools"
 	"github.com/argon-cluster/argon/internal/resource/images"
+	"github.com/argon-cluster/argon/internal/resource/kinds"
 	"github.com/argon-cluster/argon/internal/resource/logins"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
@@ -25,6 +26,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/servers"
 	"github.com/argon-cluster/argon/internal/resource/shares"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/stores"
 	"github.com/argon-cluster/argon/internal/resource/support"
 	"github.com/argon-cluster/argon/internal/resource/tasks"
@@ -64,7 +66,7 @@ func needsMembership(procedure string) bool {
 		argonv1connect.ClusterServiceGetSupportBundleProcedure,
 		argonv1connect.ServerServiceDiscoverServersProcedure, argonv1connect.ServerServiceIntroduceProcedure,
 		argonv1connect.ServerServiceReadLogProcedure, argonv1connect.ServerServiceDiagnoseProcedure,
-		argonv1connect.ResourceServiceConvertComposeProcedure:
+		argonv1connect.ApplyServiceConvertComposeProcedure:
 		return false
 	}
 	return true
@@ -113,8 +115,11 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 	mux.Handle(argonv1connect.NewMetricsServiceHandler(usage.Service{Env: env}, with))
 	mux.Handle(argonv1connect.NewNetworkServiceHandler(networks.Service{Env: env}, with))
 	mux.Handle(argonv1connect.NewNotifierServiceHandler(notifiers.Service{Env: env}, with))
-	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{
+	mux.Handle(argonv1connect.NewApplyServiceHandler(applyHandler{
 		apply.NewService(env, a.freezer, a.callOnBehalf), a.compose,
+	}, with))
+	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{
+		standard.Service{Env: env, Kinds: kinds.All()},
 	}, with))
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{secrets.Service{Env: env}}, with))
 	mux.Handle(argonv1connect.NewServerServiceHandler(serverHandler{

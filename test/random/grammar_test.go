@@ -2,12 +2,14 @@ package random
 
 import (
 	"maps"
+	"math/rand/v2"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 )
 
 // exemptions lists the mutating RPCs that the tester does not generate, by reason.
@@ -42,6 +44,25 @@ func TestEveryMutatingRPCIsGenerated(t *testing.T) {
 	for rpc := range methods() {
 		if !slices.Contains(reads, permissionOf(rpc).GetVerb()) && !generated[rpc] && !slices.Contains(exempt, rpc) {
 			t.Errorf("%s is neither in operations.txt nor exempted", rpc)
+		}
+	}
+}
+
+func TestEveryKindIsGenerated(t *testing.T) {
+	g, rng, generated := parseGrammar(), rand.New(rand.NewPCG(1, 1)), map[[2]string]bool{}
+	for _, op := range slices.Concat(slices.Collect(maps.Values(g.features))...) {
+		if strings.HasSuffix(op.rpc, "Resource") {
+			request, err := parseRequest(op.rpc, g.expand(rng, op.template), nil)
+			must(t, err)
+			kind, _ := schema.Subject(request[0])
+			generated[[2]string{op.rpc, kind}] = true
+		}
+	}
+	for _, kind := range schema.Kinds() {
+		for _, rpc := range []string{"CreateResource", "UpdateResource", "DeleteResource"} {
+			if !generated[[2]string{rpc, kind}] {
+				t.Errorf("operations.txt lacks %s for the kind %s", rpc, kind)
+			}
 		}
 	}
 }

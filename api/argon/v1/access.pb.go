@@ -867,7 +867,7 @@ var File_argon_v1_access_proto protoreflect.FileDescriptor
 
 const file_argon_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/access.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"X\n" +
+	"\x15argon/v1/access.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"X\n" +
 	"\aProject\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProjectSpecR\x04spec\"\xae\x01\n" +
@@ -886,10 +886,11 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\x05_cpusB\x0f\n" +
 	"\r_memory_bytesB\x10\n" +
 	"\x0e_storage_bytesB\x06\n" +
-	"\x04_ips\"k\n" +
+	"\x04_ips\"|\n" +
 	"\vRoleBinding\x12(\n" +
-	"\x04role\x18\x01 \x01(\x0e2\x14.argon.v1.AccessRoleR\x04role\x12\x18\n" +
-	"\aproject\x18\x02 \x01(\tR\aproject\x12\x18\n" +
+	"\x04role\x18\x01 \x01(\x0e2\x14.argon.v1.AccessRoleR\x04role\x12)\n" +
+	"\aproject\x18\x02 \x01(\tB\x0f\x9a\xb5\x18\v\n" +
+	"\aproject\x10\x01R\aproject\x12\x18\n" +
 	"\acluster\x18\x03 \x01(\bR\acluster\"\xe8\x01\n" +
 	"\x04User\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12&\n" +
@@ -1007,6 +1008,7 @@ func file_argon_v1_access_proto_init() {
 	}
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_permission_proto_init()
+	file_argon_v1_rules_proto_init()
 	file_argon_v1_access_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -1605,7 +1605,7 @@ var File_argon_v1_backup_proto protoreflect.FileDescriptor
 
 const file_argon_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/backup.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe8\x02\n" +
+	"\x15argon/v1/backup.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe8\x02\n" +
 	"\fBackupTarget\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupTargetSpecR\x04spec\x12'\n" +
@@ -1613,7 +1613,7 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\x10verify_scheduled\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x0fverifyScheduled\x12C\n" +
 	"\x0fprune_scheduled\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0epruneScheduled\x12,\n" +
 	"\x12damaged_backup_ids\x18\x06 \x03(\tR\x10damagedBackupIds\x12!\n" +
-	"\fstored_bytes\x18\a \x01(\x04R\vstoredBytes\"\xad\x03\n" +
+	"\fstored_bytes\x18\a \x01(\x04R\vstoredBytes\"\xbe\x03\n" +
 	"\x10BackupTargetSpec\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1a\n" +
 	"\bendpoint\x18\x02 \x01(\tR\bendpoint\x12\x16\n" +
@@ -1624,8 +1624,9 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"appendOnly\x12:\n" +
 	"\vobject_lock\x18\a \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"objectLock\x12\x13\n" +
-	"\x05as_of\x18\b \x01(\tR\x04asOf\x12\x1a\n" +
-	"\bprojects\x18\t \x03(\tR\bprojects\x12(\n" +
+	"\x05as_of\x18\b \x01(\tR\x04asOf\x12+\n" +
+	"\bprojects\x18\t \x03(\tB\x0f\x9a\xb5\x18\v\n" +
+	"\aproject\x10\x01R\bprojects\x12(\n" +
 	"\x10bytes_per_second\x18\n" +
 	" \x01(\x04R\x0ebytesPerSecond\x12\x19\n" +
 	"\bmax_jobs\x18\v \x01(\rR\amaxJobs\x12'\n" +
@@ -1862,6 +1863,7 @@ func file_argon_v1_backup_proto_init() {
 		return
 	}
 	file_argon_v1_meta_proto_init()
+	file_argon_v1_rules_proto_init()
 	file_argon_v1_volume_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -5282,7 +5282,7 @@ var File_argon_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x94\x04\n" +
+	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x94\x04\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12&\n" +
@@ -5325,7 +5325,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"TaskResult\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd7\v\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xea\v\n" +
 	"\vMachineSpec\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
@@ -5363,8 +5363,9 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\rserver_labels\x18\x1b \x03(\v2'.argon.v1.MachineSpec.ServerLabelsEntryR\fserverLabels\x12\x1a\n" +
 	"\btemplate\x18\x1c \x01(\bR\btemplate\x12\x16\n" +
 	"\x06cpuset\x18\x1d \x01(\tR\x06cpuset\x12&\n" +
-	"\x0fhuge_page_bytes\x18\x1e \x01(\x04R\rhugePageBytes\x12!\n" +
-	"\fdevice_pools\x18\x1f \x03(\tR\vdevicePools\x12\x1f\n" +
+	"\x0fhuge_page_bytes\x18\x1e \x01(\x04R\rhugePageBytes\x124\n" +
+	"\fdevice_pools\x18\x1f \x03(\tB\x11\x9a\xb5\x18\r\n" +
+	"\vdevice-poolR\vdevicePools\x12\x1f\n" +
 	"\vsystem_uuid\x18  \x01(\tR\n" +
 	"systemUuid\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
@@ -6009,6 +6010,7 @@ func file_argon_v1_machine_proto_init() {
 	}
 	file_argon_v1_access_proto_init()
 	file_argon_v1_meta_proto_init()
+	file_argon_v1_rules_proto_init()
 	file_argon_v1_server_proto_init()
 	file_argon_v1_machine_proto_msgTypes[15].OneofWrappers = []any{}
 	file_argon_v1_machine_proto_msgTypes[16].OneofWrappers = []any{}

@@ -43,7 +43,8 @@ type Meta struct {
 	// The last change that a user requested. Unset if there has been none since creation. The cluster's
 	// own updates do not count.
 	LastChange *Change `protobuf:"bytes,7,opt,name=last_change,json=lastChange,proto3" json:"last_change,omitempty"`
-	// For volumes, machines and apps only: the record cannot be removed while this is set.
+	// The record cannot be removed while this is set. Only volumes, machines, apps and the kinds in
+	// Resource have it.
 	DeletionProtection bool `protobuf:"varint,8,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
 	// The sorted keys of the inherited labels. A label is inherited if it was copied from another
 	// record, such as the source of a clone, and no user has set it since. Inherited labels are
@@ -51,7 +52,9 @@ type Meta struct {
 	InheritedLabels []string `protobuf:"bytes,9,rep,name=inherited_labels,json=inheritedLabels,proto3" json:"inherited_labels,omitempty"`
 	// The project that owns the record. Empty for the default project, and for records that belong to
 	// the cluster. It never changes.
-	Project       string `protobuf:"bytes,10,opt,name=project,proto3" json:"project,omitempty"`
+	Project string `protobuf:"bytes,10,opt,name=project,proto3" json:"project,omitempty"`
+	// Increases with each change of the spec. Only the kinds in Resource maintain it.
+	Generation    int64 `protobuf:"varint,11,opt,name=generation,proto3" json:"generation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -154,6 +157,13 @@ func (x *Meta) GetProject() string {
 		return x.Project
 	}
 	return ""
+}
+
+func (x *Meta) GetGeneration() int64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
 }
 
 // Change records who changed a record.
@@ -366,7 +376,7 @@ var File_argon_v1_meta_proto protoreflect.FileDescriptor
 
 const file_argon_v1_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbf\x03\n" +
+	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdf\x03\n" +
 	"\x04Meta\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -379,7 +389,10 @@ const file_argon_v1_meta_proto_rawDesc = "" +
 	"\x13deletion_protection\x18\b \x01(\bR\x12deletionProtection\x12)\n" +
 	"\x10inherited_labels\x18\t \x03(\tR\x0finheritedLabels\x12\x18\n" +
 	"\aproject\x18\n" +
-	" \x01(\tR\aproject\x1a9\n" +
+	" \x01(\tR\aproject\x12\x1e\n" +
+	"\n" +
+	"generation\x18\v \x01(\x03R\n" +
+	"generation\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"m\n" +

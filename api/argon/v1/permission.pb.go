@@ -364,7 +364,9 @@ type Permission struct {
 	// Where a user needs the role. Required if the audience is AUDIENCE_USERS.
 	Scope AccessScope `protobuf:"varint,7,opt,name=scope,proto3,enum=argon.v1.AccessScope" json:"scope,omitempty"`
 	// The lowest role that may call the RPC. Required unless the scope is ACCESS_SCOPE_SELF.
-	Role          AccessRole `protobuf:"varint,8,opt,name=role,proto3,enum=argon.v1.AccessRole" json:"role,omitempty"`
+	Role AccessRole `protobuf:"varint,8,opt,name=role,proto3,enum=argon.v1.AccessRole" json:"role,omitempty"`
+	// The caller also needs the role that the kind in the request declares. See Kind.
+	PerKind       bool `protobuf:"varint,9,opt,name=per_kind,json=perKind,proto3" json:"per_kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -466,6 +468,13 @@ func (x *Permission) GetRole() AccessRole {
 	return AccessRole_ACCESS_ROLE_UNSPECIFIED
 }
 
+func (x *Permission) GetPerKind() bool {
+	if x != nil {
+		return x.PerKind
+	}
+	return false
+}
+
 type isPermission_Object interface {
 	isPermission_Object()
 }
@@ -505,7 +514,7 @@ var File_argon_v1_permission_proto protoreflect.FileDescriptor
 
 const file_argon_v1_permission_proto_rawDesc = "" +
 	"\n" +
-	"\x19argon/v1/permission.proto\x12\bargon.v1\x1a google/protobuf/descriptor.proto\"\xd1\x02\n" +
+	"\x19argon/v1/permission.proto\x12\bargon.v1\x1a google/protobuf/descriptor.proto\"\xec\x02\n" +
 	"\n" +
 	"Permission\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\tR\bresource\x12\"\n" +
@@ -516,7 +525,8 @@ const file_argon_v1_permission_proto_rawDesc = "" +
 	"name_field\x18\x05 \x01(\tH\x00R\tnameField\x12\x1b\n" +
 	"\bid_field\x18\x06 \x01(\tH\x00R\aidField\x12+\n" +
 	"\x05scope\x18\a \x01(\x0e2\x15.argon.v1.AccessScopeR\x05scope\x12(\n" +
-	"\x04role\x18\b \x01(\x0e2\x14.argon.v1.AccessRoleR\x04roleB\b\n" +
+	"\x04role\x18\b \x01(\x0e2\x14.argon.v1.AccessRoleR\x04role\x12\x19\n" +
+	"\bper_kind\x18\t \x01(\bR\aperKindB\b\n" +
 	"\x06object*\xaa\x01\n" +
 	"\x04Verb\x12\x14\n" +
 	"\x10VERB_UNSPECIFIED\x10\x00\x12\r\n" +

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/backend"
 	"github.com/argon-cluster/argon/internal/backup/backend/memory"
@@ -83,7 +84,7 @@ func backUp(t *testing.T, kind, script string, volumes ...*argonv1.AppVolume) fi
 		f.check(errors.Join(err, file.Close()))
 		f.backup.Items = append(f.backup.Items, item)
 	}
-	f.check(w.Commit(t.Context(), f.backup, &argonv1.BackupDefinition{App: &argonv1.App{Spec: &argonv1.AppSpec{Volumes: volumes}}}))
+	f.check(w.Commit(t.Context(), f.backup, &catalogv1.BackupDefinition{App: &argonv1.App{Spec: &argonv1.AppSpec{Volumes: volumes}}}))
 	return f
 }
 

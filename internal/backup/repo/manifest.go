@@ -14,6 +14,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -144,7 +145,7 @@ func (r *Repository) removed(ctx context.Context, id string) bool {
 }
 
 // Definition returns the configuration that a backup stores, including the values of its secrets.
-func (r *Repository) Definition(ctx context.Context, b *argonv1.Backup) (*argonv1.BackupDefinition, error) {
+func (r *Repository) Definition(ctx context.Context, b *argonv1.Backup) (*catalogv1.BackupDefinition, error) {
 	if b.GetDefinition().GetSizeBytes() > maxDefinitionSize {
 		return nil, damagedf("the definition in backup %s is too large", b.GetId())
 	}
@@ -156,7 +157,7 @@ func (r *Repository) Definition(ctx context.Context, b *argonv1.Backup) (*argonv
 	if err != nil {
 		return nil, fmt.Errorf("read the definition in backup %s: %w", b.GetId(), err)
 	}
-	definition := &argonv1.BackupDefinition{}
+	definition := &catalogv1.BackupDefinition{}
 	if proto.Unmarshal(data, definition) != nil {
 		return nil, damagedf("the definition in backup %s is invalid", b.GetId())
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/backend"
 	"github.com/argon-cluster/argon/internal/backup/backend/memory"
@@ -87,7 +88,7 @@ func backUp(ctx context.Context, r *Repository, id string, o WriteOptions, sourc
 		}
 		b.Items = append(b.Items, &argonv1.BackupItem{Name: "disk", Blob: blob})
 	}
-	return b, w.Commit(ctx, b, &argonv1.BackupDefinition{})
+	return b, w.Commit(ctx, b, &catalogv1.BackupDefinition{})
 }
 
 // incremental backs up data, of which only the chunks with the given numbers differ from the parent.

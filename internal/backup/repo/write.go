@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/backend"
 	"github.com/argon-cluster/argon/internal/host/panics"
@@ -297,7 +298,7 @@ func (w *Writer) put(ctx context.Context, name string, object []byte) error {
 
 // Commit completes the manifest b and stores it, which makes the backup visible. The blobs in b must
 // come from this Writer.
-func (w *Writer) Commit(ctx context.Context, b *argonv1.Backup, definition *argonv1.BackupDefinition) error {
+func (w *Writer) Commit(ctx context.Context, b *argonv1.Backup, definition *catalogv1.BackupDefinition) error {
 	b.Id, b.ReadBytes = w.session.id, w.read.Load()
 	data, err := marshal(definition, maxDefinitionSize)
 	if err == nil {

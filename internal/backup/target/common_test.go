@@ -13,6 +13,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/backend"
 	"github.com/argon-cluster/argon/internal/backup/backend/backendtest"
@@ -74,7 +75,7 @@ func backUp(t *testing.T, r *repo.Repository, data []byte, lock time.Duration) (
 	if err != nil {
 		return "", err
 	}
-	return id, w.Commit(ctx, &argonv1.Backup{Items: []*argonv1.BackupItem{{Blob: blob}}}, &argonv1.BackupDefinition{})
+	return id, w.Commit(ctx, &argonv1.Backup{Items: []*argonv1.BackupItem{{Blob: blob}}}, &catalogv1.BackupDefinition{})
 }
 
 // backUpRandom makes a backup of three chunks.

@@ -71,7 +71,7 @@ func runSteps(
 	if len(steps) == 0 {
 		return nil, nil // the server would treat an empty list as a request to run every step
 	}
-	stream, err := c.Resources.Apply(ctx, &argonv1.ApplyRequest{Files: files, Steps: steps})
+	stream, err := c.Documents.Apply(ctx, &argonv1.ApplyRequest{Files: files, Steps: steps})
 	if err != nil {
 		return nil, err
 	}
@@ -121,7 +121,7 @@ func prune(ctx context.Context, sess *session.Session, c *client.Client, plan *a
 		req.Kind, req.Name, req.Revision = r.GetResource().GetKind(), r.GetResource().GetName(), r.GetRevision()
 		err := confirm.Remove(ctx, sess, yes, req.GetKind(), req.GetName(), func(accepted []string) error {
 			req.AcceptedLosses = accepted
-			_, err := session.CallWithProgress(ctx, sess, "removing "+title(r.GetResource()), c.Resources.Prune, req)
+			_, err := session.CallWithProgress(ctx, sess, "removing "+title(r.GetResource()), c.Documents.Prune, req)
 			return err
 		})
 		if err != nil {

@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
@@ -19,7 +20,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
-	"github.com/argon-cluster/argon/internal/apply"
 )
 
 // allKinds is the KIND argument that selects every kind.
@@ -27,7 +27,7 @@ const allKinds = "all"
 
 // NewGetCommand returns the "argon get" command.
 func NewGetCommand(sess *session.Session) *cobra.Command {
-	req := &argonv1.ListResourcesRequest{}
+	req := &argonv1.ListDocumentsRequest{}
 	var follow bool
 	cmd := &cobra.Command{
 		Use:   "get KIND [NAME]",
@@ -62,15 +62,15 @@ variables and command lines are.`,
 			req.Name = args[1]
 		}
 		if follow {
-			return watch.Resumable[argonv1.WatchResourcesRequest, argonv1.WatchResourcesResponse]{
-				Open: c.Resources.WatchResources, Req: &argonv1.WatchResourcesRequest{Query: req},
-				Show: func(m *argonv1.WatchResourcesResponse) error {
+			return watch.Resumable[argonv1.WatchDocumentsRequest, argonv1.WatchDocumentsResponse]{
+				Open: c.Documents.WatchDocuments, Req: &argonv1.WatchDocumentsRequest{Query: req},
+				Show: func(m *argonv1.WatchDocumentsResponse) error {
 					return printResources(sess.Out, *format, m.GetResources())
 				},
-				Advance: func(*argonv1.WatchResourcesResponse) bool { return true },
+				Advance: func(*argonv1.WatchDocumentsResponse) bool { return true },
 			}.Run(ctx)
 		}
-		list, err := query.Collect(client.All(ctx, c.Resources.ListResources, req, (*argonv1.ListResourcesResponse).GetResources))
+		list, err := query.Collect(client.All(ctx, c.Documents.ListDocuments, req, (*argonv1.ListDocumentsResponse).GetResources))
 		if err != nil {
 			return err
 		}
@@ -79,14 +79,14 @@ variables and command lines are.`,
 	return cmd
 }
 
-var columns = []output.Column[*argonv1.Resource]{
-	{Name: "kind", Value: func(r *argonv1.Resource) output.Cell { return output.Plain(r.GetKind()) }},
-	{Name: "name", Value: func(r *argonv1.Resource) output.Cell { return output.Plain(r.GetName()) }},
-	{Name: "labels", Value: func(r *argonv1.Resource) output.Cell { return output.Plain(output.Labels(r.GetLabels())) }},
+var columns = []output.Column[*argonv1.Document]{
+	{Name: "kind", Value: func(r *argonv1.Document) output.Cell { return output.Plain(r.GetKind()) }},
+	{Name: "name", Value: func(r *argonv1.Document) output.Cell { return output.Plain(r.GetName()) }},
+	{Name: "labels", Value: func(r *argonv1.Document) output.Cell { return output.Plain(output.Labels(r.GetLabels())) }},
 }
 
 // printResources prints a table, a stream of YAML documents, or a JSON array of the documents.
-func printResources(w io.Writer, f output.Format, resources []*argonv1.Resource) (err error) {
+func printResources(w io.Writer, f output.Format, resources []*argonv1.Document) (err error) {
 	switch f {
 	case output.YAML:
 		for _, r := range resources { // the leading separator lets outputs be concatenated

@@ -10,10 +10,10 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/apply"
 	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
-	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -56,7 +56,7 @@ func archiveDigest(files []*argonv1.ManifestFile, i *argonv1.StepImage) (string,
 // planWithArchives calls PlanApply. If the documents name local image archives, it plans again with
 // their digests, so that an archive that the cluster already has is not a change.
 func planWithArchives(ctx context.Context, c *client.Client, req *argonv1.PlanApplyRequest) (*argonv1.PlanApplyResponse, error) {
-	plan, err := c.Resources.PlanApply(ctx, req)
+	plan, err := c.Documents.PlanApply(ctx, req)
 	hasArchives := false
 	for _, s := range plan.GetSteps() {
 		if archivePath(s.GetImage()) == "" {
@@ -70,7 +70,7 @@ func planWithArchives(ctx context.Context, c *client.Client, req *argonv1.PlanAp
 	if !hasArchives {
 		return plan, err
 	}
-	return c.Resources.PlanApply(ctx, req)
+	return c.Documents.PlanApply(ctx, req)
 }
 
 // prepareImages runs the steps for registry logins, and then imports all images, so that a failed

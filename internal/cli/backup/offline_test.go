@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/backend/directory"
 	"github.com/argon-cluster/argon/internal/backup/repo"
@@ -73,7 +74,7 @@ func (o *offline) add(b *argonv1.Backup, files ...string) string {
 		o.check(err)
 		b.Items = append(b.Items, &argonv1.BackupItem{Type: record.ItemVolume, Name: name, Blob: blob})
 	}
-	o.check(w.Commit(o.Context(), b, &argonv1.BackupDefinition{}))
+	o.check(w.Commit(o.Context(), b, &catalogv1.BackupDefinition{}))
 	return b.GetId()
 }
 

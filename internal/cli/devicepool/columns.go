@@ -11,20 +11,20 @@ import (
 )
 
 type (
-	pool   = *argonv1.DevicePoolView
+	pool   = *argonv1.DevicePool
 	device = *argonv1.HostDeviceView
 )
 
 func joined(items []string) output.Cell { return output.Plain(strings.Join(items, ",")) }
 
 var columns = []output.Column[pool]{
-	{Name: "name", Value: func(v pool) output.Cell { return output.Plain(v.GetPool().GetMeta().GetName()) }},
-	{Name: "pci", Value: func(v pool) output.Cell { return joined(v.GetPool().GetSpec().GetPciIds()) }},
-	{Name: "usb", Value: func(v pool) output.Cell { return joined(v.GetPool().GetSpec().GetUsbIds()) }},
-	{Name: "devices", Value: func(v pool) output.Cell { return output.Number(v.GetTotal()) }},
-	{Name: "free", Value: func(v pool) output.Cell { return output.Number(v.GetFree()) }},
-	{Name: "projects", Value: func(v pool) output.Cell { return joined(v.GetPool().GetSpec().GetProjects()) }},
-	{Name: "description", Value: func(v pool) output.Cell { return output.Plain(v.GetPool().GetSpec().GetDescription()) }},
+	{Name: "name", Value: func(v pool) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+	{Name: "pci", Value: func(v pool) output.Cell { return joined(v.GetSpec().GetPciIds()) }},
+	{Name: "usb", Value: func(v pool) output.Cell { return joined(v.GetSpec().GetUsbIds()) }},
+	{Name: "devices", Value: func(v pool) output.Cell { return output.Number(v.GetStatus().GetTotal()) }},
+	{Name: "free", Value: func(v pool) output.Cell { return output.Number(v.GetStatus().GetFree()) }},
+	{Name: "projects", Value: func(v pool) output.Cell { return joined(v.GetSpec().GetProjects()) }},
+	{Name: "description", Value: func(v pool) output.Cell { return output.Plain(v.GetSpec().GetDescription()) }},
 }
 
 var deviceColumns = []output.Column[device]{
@@ -49,9 +49,9 @@ func state(d device) string {
 // details returns the extra fields that are shown for a single pool.
 func details(p pool) []output.Column[pool] {
 	fields := []output.Column[pool]{
-		{Name: "locations", Value: func(v pool) output.Cell { return joined(v.GetPool().GetSpec().GetLocations()) }},
+		{Name: "locations", Value: func(v pool) output.Cell { return joined(v.GetSpec().GetLocations()) }},
 	}
-	for _, d := range p.GetDevices() {
+	for _, d := range p.GetStatus().GetDevices() {
 		functions := append([]string{d.GetDevice().GetAddress()}, d.GetDevice().GetFunctions()...)
 		text := fmt.Sprintf("%s/%s: %s", d.GetServer(), strings.Join(functions, "+"), state(d))
 		fields = append(fields, output.Column[pool]{Name: "device", Value: func(pool) output.Cell { return output.Plain(text) }})

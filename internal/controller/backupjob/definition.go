@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -24,7 +25,7 @@ import (
 )
 
 // define collects the records that a restore needs in order to recreate the subject (invariant B1).
-func (j *job) define(ctx context.Context, c *capture) (d *argonv1.BackupDefinition, err error) {
+func (j *job) define(ctx context.Context, c *capture) (d *catalogv1.BackupDefinition, err error) {
 	if c.Meta == nil {
 		d, err = j.defineCluster(ctx, c.state)
 	} else {
@@ -37,9 +38,9 @@ func (j *job) define(ctx context.Context, c *capture) (d *argonv1.BackupDefiniti
 	return d, nil
 }
 
-func (j *job) defineWorkload(ctx context.Context, c *capture) (d *argonv1.BackupDefinition, err error) {
+func (j *job) defineWorkload(ctx context.Context, c *capture) (d *catalogv1.BackupDefinition, err error) {
 	st := c.state
-	d = &argonv1.BackupDefinition{App: proto.CloneOf(c.App), Checkpoint: c.checkpoint, Volumes: c.Volumes}
+	d = &catalogv1.BackupDefinition{App: proto.CloneOf(c.App), Checkpoint: c.checkpoint, Volumes: c.Volumes}
 	if d.Machine, err = j.Store.WithCloudInit(ctx, c.Machine); err != nil {
 		return nil, err
 	}
@@ -89,7 +90,7 @@ func rollbackTarget(app *argonv1.App) []*argonv1.AppRevision {
 
 // addSecretsOf adds the secrets that a workload's specs use. A backup holds one value for each name, so a spec that
 // needs another version than an earlier spec in the list is changed to use a secret of its own.
-func (j *job) addSecretsOf(ctx context.Context, st *catalog.State, d *argonv1.BackupDefinition, specs []*argonv1.MachineSpec) error {
+func (j *job) addSecretsOf(ctx context.Context, st *catalog.State, d *catalogv1.BackupDefinition, specs []*argonv1.MachineSpec) error {
 	added := map[string]uint32{}
 	for _, spec := range specs {
 		for _, use := range spec.GetContainer().GetSecrets() {
@@ -137,7 +138,7 @@ func definitionVersion(st *catalog.State, w backupplan.Workload) string {
 }
 
 // addSecret adds a version of a secret, or the latest if version is 0, under the given name. s may be nil.
-func (j *job) addSecret(ctx context.Context, d *argonv1.BackupDefinition, s *argonv1.Secret, version uint32, name string) error {
+func (j *job) addSecret(ctx context.Context, d *catalogv1.BackupDefinition, s *argonv1.Secret, version uint32, name string) error {
 	if s == nil {
 		return nil
 	}
@@ -149,14 +150,14 @@ func (j *job) addSecret(ctx context.Context, d *argonv1.BackupDefinition, s *arg
 	if name != meta.GetName() {
 		meta = &argonv1.Meta{Name: name}
 	}
-	d.Secrets = append(d.Secrets, &argonv1.BackupSecret{Meta: meta, Value: value, Registry: s.GetRegistry()})
+	d.Secrets = append(d.Secrets, &catalogv1.BackupSecret{Meta: meta, Value: value, Registry: s.GetRegistry()})
 	return nil
 }
 
 // defineCluster collects the configuration that is independent of the cluster's servers. It omits the
 // CA, sessions, and the keys of Ceph stores and of backup targets.
-func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*argonv1.BackupDefinition, error) {
-	d := &argonv1.BackupDefinition{
+func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.BackupDefinition, error) {
+	d := &catalogv1.BackupDefinition{
 		Settings: st.Cluster.GetSettings(), Projects: permanent(st, &st.Projects), Users: permanent(st, &st.Users), Groups: permanent(st, &st.Groups),
 		Notifiers: permanent(st, &st.Notifiers), DevicePools: permanent(st, &st.DevicePools), Policies: permanent(st, &st.BackupPolicies),
 		Networks: permanent(st, &st.Networks), FirewallRules: permanent(st, &st.Firewall),
@@ -203,11 +204,11 @@ func permanent[R record.Named](st *catalog.State, records *catalog.Records[R]) [
 	})
 }
 
-func referencedMachines(st *catalog.State, d *argonv1.BackupDefinition) (list []*argonv1.Meta) {
+func referencedMachines(st *catalog.State, d *catalogv1.BackupDefinition) (list []*argonv1.Meta) {
 	for m := range st.InstancesOf(d.GetApp().GetMeta().GetId()) { // A later rule may name any instance.
 		list = append(list, m.GetMeta())
 	}
-	for _, r := range reference.All(&argonv1.BackupDefinition{FirewallRules: d.GetFirewallRules(), FloatingIps: d.GetFloatingIps()}) {
+	for _, r := range reference.All(&catalogv1.BackupDefinition{FirewallRules: d.GetFirewallRules(), FloatingIps: d.GetFloatingIps()}) {
 		if meta := st.Machines.Get(r.Name).GetMeta(); meta != nil && !slices.Contains(list, meta) {
 			list = append(list, meta)
 		}

@@ -9,13 +9,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/backups"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
@@ -76,7 +77,7 @@ func TestRuleNeedsItsNetworkAndAFreeName(t *testing.T) {
 	n := &argonv1.Network{Meta: &argonv1.Meta{Id: "n", Name: "n"}}
 	r := &restorer{
 		restoreJob: &restoreJob{job: jobWith(t, n, rule("r", "other"), rule("r-"+shortHash("n"), "other"))},
-		definition: &argonv1.BackupDefinition{Networks: []*argonv1.Network{n}},
+		definition: &catalogv1.BackupDefinition{Networks: []*argonv1.Network{n}},
 	}
 	for networkID, want := range map[string]argonv1.ErrorReason{"n": resource.ReasonExists, "missing": resource.ReasonNotFound} {
 		if err := r.restoreRule(t.Context(), nil, rule("r", networkID)); reasonOf(err) != want {

@@ -15,13 +15,14 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
+	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/backups"
-	"github.com/argon-cluster/argon/internal/host/panics"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 )
 
 // A subject is restored in three steps. Its networks, images and secrets are created if they are missing.
@@ -52,7 +53,7 @@ type restorer struct {
 	*restoreJob
 	index      int
 	backup     *argonv1.Backup
-	definition *argonv1.BackupDefinition
+	definition *catalogv1.BackupDefinition
 	// to is the destination.
 	to *argonv1.BackupSubject
 	// names maps the references in the definition to the objects in this cluster.
@@ -199,17 +200,17 @@ func (r *restorer) load(ctx context.Context) (err error) {
 
 // checkDefinition rejects a definition that lacks the records of its kind. The usual validation of new
 // records covers their content.
-func checkDefinition(kind string, d *argonv1.BackupDefinition) error {
+func checkDefinition(kind string, d *catalogv1.BackupDefinition) error {
 	isApp := d.GetApp().GetMeta() != nil && d.GetApp().GetSpec().GetTemplate().GetContainer() != nil && d.GetCheckpoint() == nil
 	if s := d.GetApp().GetSpec(); s.GetJob() != nil { // A job's tasks are enumerated before its spec is validated.
 		isApp = isApp && s.GetJob().GetTasks() <= math.MaxUint16 && s.GetInstances() == 0 && !s.GetEverywhere()
 	}
 	valid := map[string]bool{
-		catalog.KindCluster: len(d.GetVolumes()) == 0,
-		catalog.KindVolume:  len(d.GetVolumes()) == 1 && d.GetMachine() == nil && d.GetApp() == nil && d.GetCheckpoint() == nil,
-		catalog.KindMachine: d.GetMachine().GetMeta() != nil && d.GetMachine().GetSpec() != nil && d.GetApp() == nil && len(d.GetVolumes()) > 0,
-		catalog.KindApp:     isApp && !record.IsShare(d.GetApp()) && record.ServerMount(d.GetApp().GetSpec().GetTemplate()) == nil,
-		backupplan.KindShare:   isApp && record.IsShare(d.GetApp()) && len(d.GetApp().GetSpec().GetVolumes()) == 1,
+		catalog.KindCluster:  len(d.GetVolumes()) == 0,
+		catalog.KindVolume:   len(d.GetVolumes()) == 1 && d.GetMachine() == nil && d.GetApp() == nil && d.GetCheckpoint() == nil,
+		catalog.KindMachine:  d.GetMachine().GetMeta() != nil && d.GetMachine().GetSpec() != nil && d.GetApp() == nil && len(d.GetVolumes()) > 0,
+		catalog.KindApp:      isApp && !record.IsShare(d.GetApp()) && record.ServerMount(d.GetApp().GetSpec().GetTemplate()) == nil,
+		backupplan.KindShare: isApp && record.IsShare(d.GetApp()) && len(d.GetApp().GetSpec().GetVolumes()) == 1,
 	}[kind]
 	if !valid || d.GetApp().GetSubvolume() != nil && (kind != backupplan.KindShare || len(d.GetVolumes()) > 0) {
 		return resource.Errorf(resource.ReasonDamaged, "the backup does not define a valid %.20s", kind)

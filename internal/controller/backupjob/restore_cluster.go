@@ -10,7 +10,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -22,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/notifiers"
 	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // restoreCluster creates the parts of a cluster's configuration that this cluster lacks. An object that
@@ -144,14 +147,17 @@ func otherProjectError(name string) error {
 	return fmt.Errorf("project %s is not the project in the backup, so nothing is restored into it: remove it, or restore its backups individually", name)
 }
 
-// ownRoles drops the roles in projects that are not the saved ones.
-func (r *restorer) ownRoles(st *catalog.State, roles []*argonv1.RoleBinding) []*argonv1.RoleBinding {
-	return slices.DeleteFunc(slices.Clone(roles), func(b *argonv1.RoleBinding) bool { return !r.isSavedProject(st, record.ProjectKey(b.GetProject())) })
+// dropForeignGrants drops the roles and grants in projects that are not the saved ones.
+func (r *restorer) dropForeignGrants(st *catalog.State, from schema.Object) {
+	schema.DropReferences(from, func(ref schema.Reference) bool {
+		isGrant := ref.Kind == catalog.KindProject && ref.OnDelete == argonv1.OnDelete_ON_DELETE_DROP
+		return isGrant && !r.isSavedProject(st, record.ProjectKey(ref.Name))
+	})
 }
 
 func (r *restorer) restoreGroup(ctx context.Context, st *catalog.State, saved *argonv1.Group) error {
 	spec := cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.GroupSpec{})
-	spec.Roles = r.ownRoles(st, spec.GetRoles())
+	r.dropForeignGrants(st, &argonv1.Group{Spec: spec})
 	_, err := access.Service{Env: r.Env}.CreateGroup(ctx, &argonv1.CreateGroupRequest{Name: saved.GetMeta().GetName(), Spec: spec})
 	return err
 }
@@ -163,7 +169,8 @@ func (r *restorer) restoreUser(ctx context.Context, st *catalog.State, saved *ar
 	if catalog.Named(&st.Users, name) != nil || u.GetSpec() == nil {
 		return nil
 	}
-	u.Meta, u.Spec.Roles, u.Spec.Disabled = &argonv1.Meta{Id: catalog.NewID(), Name: name}, r.ownRoles(st, u.GetSpec().GetRoles()), true
+	u.Meta, u.Spec.Disabled = &argonv1.Meta{Id: catalog.NewID(), Name: name}, true
+	r.dropForeignGrants(st, u)
 	r.notef("restored users are disabled: review and enable them")
 	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		if err := access.PlanCreateUser(st, txn, u); err != nil || !u.GetTotpEnabled() {
@@ -186,7 +193,7 @@ func (r *restorer) internalSecret(name string) string {
 	return ""
 }
 
-func (r *restorer) restoreSecret(ctx context.Context, st *catalog.State, saved *argonv1.BackupSecret) error {
+func (r *restorer) restoreSecret(ctx context.Context, st *catalog.State, saved *catalogv1.BackupSecret) error {
 	name := saved.GetMeta().GetName()
 	if err := resource.CheckName(catalog.KindSecret, name); err != nil || catalog.Named(&st.Secrets, name) != nil {
 		return err
@@ -210,15 +217,18 @@ func (r *restorer) restoreNotifier(ctx context.Context, _ *catalog.State, saved 
 	return err
 }
 
-// restoreDevicePool drops the grants to projects that are not the saved ones.
-func (r *restorer) restoreDevicePool(ctx context.Context, st *catalog.State, saved *argonv1.DevicePool) error {
-	spec := cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.DevicePoolSpec{})
-	spec.Projects = slices.DeleteFunc(spec.Projects, func(name string) bool {
-		return !r.isSavedProject(st, record.ProjectKey(name))
+func (r *restorer) restoreDevicePool(ctx context.Context, _ *catalog.State, saved *catalogv1.DevicePool) error {
+	return r.createResource(ctx, devicepools.Kind(), saved)
+}
+
+// createResource recreates a saved record, without its grants to projects that are not the saved ones.
+func (r *restorer) createResource(ctx context.Context, k standard.Kind, saved schema.Object) error {
+	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		from := proto.CloneOf(saved)
+		r.dropForeignGrants(st, from)
+		_, err := standard.Write{Env: r.Env, State: st, Txn: txn}.Create(ctx, k, from)
+		return err
 	})
-	req := &argonv1.CreateDevicePoolRequest{Name: saved.GetMeta().GetName(), Spec: spec}
-	_, err := devicepools.Service{Env: r.Env}.CreateDevicePool(ctx, req)
-	return err
 }
 
 // restorePolicy creates a paused policy, so that a half-recovered cluster makes no backups.

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -153,7 +154,7 @@ func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *ar
 
 // createSecret makes a secret's saved value available. If the secret has changed since, the value gets
 // another name, because the restored data may depend on it, and other apps on the current one.
-func (r *restorer) createSecret(ctx context.Context, st *catalog.State, saved *argonv1.BackupSecret) error {
+func (r *restorer) createSecret(ctx context.Context, st *catalog.State, saved *catalogv1.BackupSecret) error {
 	original := saved.GetMeta().GetName()
 	for _, name := range []string{original, record.WithSuffix(original, shortHash(r.backup.GetId()))} {
 		if r.names[resource.Object{Kind: catalog.KindSecret, Name: original}] = name; name != original {

@@ -7,11 +7,12 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 )
 
@@ -76,7 +77,7 @@ func TestRestoreInPlaceKeepsRestrictions(t *testing.T) {
 func TestMemoryIsNotRestoredIntoALeftNetwork(t *testing.T) {
 	p, saved := planOver(nil), &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: "left"}}}
 	p.old.Machine = &argonv1.Machine{Spec: &argonv1.MachineSpec{}}
-	p.definition = &argonv1.BackupDefinition{Checkpoint: &argonv1.Checkpoint{}}
+	p.definition = &catalogv1.BackupDefinition{Checkpoint: &argonv1.Checkpoint{}}
 	if err := p.keepRestrictions(saved); reasonOf(err) != resource.ReasonUnsuitable {
 		t.Errorf("got %v, want a refusal", err)
 	}
@@ -85,7 +86,7 @@ func TestMemoryIsNotRestoredIntoALeftNetwork(t *testing.T) {
 func TestRestoredAppSucceedsItsDeletedInstances(t *testing.T) {
 	st, p, app := catalog.NewState(), planOver(nil), appWith(t, "instances: 1")
 	app.Meta = &argonv1.Meta{Id: "old", Name: "web"}
-	p.definition, p.workloadID = &argonv1.BackupDefinition{App: app}, "new"
+	p.definition, p.workloadID = &catalogv1.BackupDefinition{App: app}, "new"
 	deleted := record.PendingInstance("old", "web-1")
 	if _, successors := p.instances(st, app); successors[deleted] != record.PendingInstance("new", "web-1") {
 		t.Errorf("got the successors %v, want one for %s", successors, deleted)

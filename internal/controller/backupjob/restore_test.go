@@ -7,13 +7,14 @@ import (
 
 	"google.golang.org/protobuf/encoding/prototext"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
-	"github.com/argon-cluster/argon/internal/auth/tenancy"
 )
 
 func TestVolumeNames(t *testing.T) {
@@ -27,7 +28,7 @@ func TestVolumeNames(t *testing.T) {
 		{"share", "copy", "share-web", "share-copy"},
 	} {
 		r := &restorer{
-			backup: &argonv1.Backup{Subject: &argonv1.BackupSubject{Name: "web"}}, definition: &argonv1.BackupDefinition{},
+			backup: &argonv1.Backup{Subject: &argonv1.BackupSubject{Name: "web"}}, definition: &catalogv1.BackupDefinition{},
 			to: &argonv1.BackupSubject{Kind: tc.kind, Name: tc.to},
 		}
 		names := strings.Fields(tc.volumes)
@@ -84,7 +85,7 @@ func TestReplaceKeepsExcludedVolume(t *testing.T) {
 func TestRestoreOrder(t *testing.T) {
 	app := func(name, group, mount string, volumes ...*argonv1.Volume) *restorer {
 		spec := &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: mount}}, Template: &argonv1.MachineSpec{Container: &argonv1.Container{MessagingGroup: group}}}
-		return &restorer{to: &argonv1.BackupSubject{Kind: "app", Name: name}, definition: &argonv1.BackupDefinition{App: &argonv1.App{Spec: spec}, Volumes: volumes}}
+		return &restorer{to: &argonv1.BackupSubject{Kind: "app", Name: name}, definition: &catalogv1.BackupDefinition{App: &argonv1.App{Spec: spec}, Volumes: volumes}}
 	}
 	entries := []*restorer{
 		app("init", "", "db-{instance}"), app("db", "owner", "db-1", &argonv1.Volume{Meta: &argonv1.Meta{Name: "db-1"}}), app("owner", "owner", "db-{instance}"),
@@ -160,7 +161,7 @@ func TestRestoreMountsOnlyTheOriginalShare(t *testing.T) {
 		"a backup without the ID": {"", "new", "", 1, 1},
 	} {
 		st, p, share := catalog.NewState(), planOver(nil), appWith(t, `template {container {export {}}}`)
-		p.definition = &argonv1.BackupDefinition{ShareIds: map[string]string{"home": tc.savedID}}
+		p.definition = &catalogv1.BackupDefinition{ShareIds: map[string]string{"home": tc.savedID}}
 		share.Meta, share.OriginalId = &argonv1.Meta{Id: tc.id, Name: "home"}, tc.originalID
 		st.Apps.Put(tc.id, share)
 		spec := &argonv1.MachineSpec{Shares: []*argonv1.ShareMount{{Name: "home"}}}

@@ -13,10 +13,11 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -24,7 +25,7 @@ const maxDescription = 256
 
 // Service implements the operations of AccessService. It is safe for concurrent use.
 type Service struct {
-	Env  *resource.Env
+	Env    *resource.Env
 	Hasher *authn.Hasher
 }
 
@@ -39,10 +40,10 @@ type setRequest[S proto.Message] interface {
 func setSpec[S proto.Message](kind string, spec S, req setRequest[S]) error {
 	paths, from := req.GetUpdateMask().GetPaths(), proto.Clone(req.GetSpec()).ProtoReflect()
 	if req.GetUpdateMask() == nil {
-		paths = resource.PopulatedPaths(from, "")
+		paths = schema.PopulatedPaths(from, "")
 	}
 	for _, path := range paths {
-		if err := resource.SetField(spec.ProtoReflect(), from, path); err != nil {
+		if err := schema.SetField(spec.ProtoReflect(), from, path); err != nil {
 			return resource.Invalidf("%s %s: %w", kind, req.GetName(), err)
 		}
 	}

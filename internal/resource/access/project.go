@@ -10,13 +10,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
-	"github.com/argon-cluster/argon/internal/auth/tenancy"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // CreateProject creates a project and, if the servers support networks, its default network.
@@ -160,10 +161,10 @@ func (s Service) RemoveProject(ctx context.Context, req *argonv1.RemoveProjectRe
 			}
 			network := catalog.Named(&st.Networks, record.DefaultNetwork)
 			if removed = network == nil; removed {
-				dropReferences(st, txn.Delete(p), name)
-			} else {
-				txn.Delete(network)
+				deleteTasks(st, txn.Delete(p), name)
+				return standard.Write{Env: s.Env, State: st, Txn: txn}.ReleaseReferences(ctx, catalog.KindProject, name)
 			}
+			txn.Delete(network)
 			return nil
 		})
 		if err != nil {
@@ -198,30 +199,8 @@ func namesOf[R record.Named](noun string, records *catalog.Records[R], skip func
 	return []string{describe.Names(noun, names)}
 }
 
-// dropReferences deletes a project's role bindings, device grants and tasks, which a later project
-// of the same name must not inherit.
-func dropReferences(st *catalog.State, txn *catalog.Txn, project string) {
-	inProject := func(b *argonv1.RoleBinding) bool { return b.GetProject() == project }
-	for _, sub := range subjects(st) {
-		if slices.ContainsFunc(*sub.roles, inProject) {
-			*sub.roles = slices.DeleteFunc(*sub.roles, inProject)
-			txn.Put(sub.record)
-		}
-	}
-	for pool := range st.DevicePools.Values() {
-		if slices.Contains(pool.GetSpec().GetProjects(), project) {
-			pool = proto.CloneOf(pool)
-			pool.Spec.Projects = slices.DeleteFunc(pool.Spec.Projects, func(name string) bool { return name == project })
-			txn.Put(pool)
-		}
-	}
-	for t := range st.BackupTargets.Values() {
-		if slices.Contains(t.GetSpec().GetProjects(), project) {
-			t = proto.CloneOf(t)
-			t.Spec.Projects = slices.DeleteFunc(t.Spec.Projects, func(name string) bool { return name == project })
-			txn.Put(t)
-		}
-	}
+// deleteTasks deletes a project's tasks, which a later project of the same name must not inherit.
+func deleteTasks(st *catalog.State, txn *catalog.Txn, project string) {
 	for t := range st.Tasks.Values() {
 		if t.GetMeta().GetProject() == project {
 			txn.Delete(t)

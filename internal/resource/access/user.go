@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 )
@@ -140,6 +140,7 @@ func (s Service) RemoveUser(ctx context.Context, req *argonv1.RemoveUserRequest)
 			return err
 		}
 		secrets.DeleteInternal(st, txn.Delete(u), TOTPSecretName(u))
+		txn.DeleteReceipts(u.GetMeta().GetId())
 		for c := range st.Credentials.Values() {
 			if c.GetUserId() == u.GetMeta().GetId() {
 				txn.Delete(c)

@@ -12,15 +12,16 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/backup/retention"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/auth/tenancy"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -212,7 +213,7 @@ func planRecovery(ctx context.Context, r *repo.Repository, st *catalog.State, re
 
 // addEntries adds the latest backup of each covered subject to a job. It ignores manual backups, because
 // a tenant can make those, and a recovery restores with the rights of a cluster admin.
-func addEntries(j *argonv1.BackupJob, config *argonv1.BackupDefinition, all []*argonv1.Backup) {
+func addEntries(j *argonv1.BackupJob, config *catalogv1.BackupDefinition, all []*argonv1.Backup) {
 	bySubject, projectIDs := map[string][]*argonv1.Backup{}, map[string]string{"": record.DefaultProject}
 	coveredNames := map[string]string{}
 	for name, id := range config.GetCoveredIds() {

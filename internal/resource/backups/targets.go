@@ -14,13 +14,14 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/backup/target"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
@@ -320,10 +321,10 @@ func find[R record.Named](kind string, records *catalog.Records[R], req resource
 func setFields[M proto.Message](to, from M, mask *fieldmaskpb.FieldMask) error {
 	paths := mask.GetPaths()
 	if mask == nil {
-		paths = resource.PopulatedPaths(from.ProtoReflect(), "")
+		paths = schema.PopulatedPaths(from.ProtoReflect(), "")
 	}
 	for _, path := range paths {
-		if err := resource.SetField(to.ProtoReflect(), from.ProtoReflect(), path); err != nil {
+		if err := schema.SetField(to.ProtoReflect(), from.ProtoReflect(), path); err != nil {
 			return resource.Invalidf("invalid update mask: %w", err)
 		}
 	}

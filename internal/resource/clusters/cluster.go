@@ -14,19 +14,20 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
-	"github.com/argon-cluster/argon/internal/schedule/clustershutdown"
-	"github.com/argon-cluster/argon/internal/resource/consolecert"
-	"github.com/argon-cluster/argon/internal/schedule/consoleip"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
 	"github.com/argon-cluster/argon/internal/resource/apps"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
+	"github.com/argon-cluster/argon/internal/resource/consolecert"
 	"github.com/argon-cluster/argon/internal/resource/stores"
 	"github.com/argon-cluster/argon/internal/schedule/balance"
+	"github.com/argon-cluster/argon/internal/schedule/clustershutdown"
+	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
-	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
 const (
@@ -62,7 +63,7 @@ func (s Bootstrap) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1
 	if err := checkSettings(req.GetSettings()); err != nil {
 		return nil, err
 	}
-	if slices.ContainsFunc(resource.PopulatedPaths(req.GetSettings().ProtoReflect(), ""), isConsoleSetting) {
+	if slices.ContainsFunc(schema.PopulatedPaths(req.GetSettings().ProtoReflect(), ""), isConsoleSetting) {
 		return nil, resource.Invalidf("the console and ACME settings can be set only after the cluster is created")
 	}
 	if err := s.checkDefaultNetwork(req.GetSubnets()); err != nil {
@@ -277,13 +278,13 @@ func Warnings(ctx context.Context, env *resource.Env) []apiview.Warning {
 func (s Service) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest) (*argonv1.SetClusterResponse, error) {
 	set, mask := cmp.Or(req.GetSettings(), &argonv1.Settings{}), req.GetUpdateMask().GetPaths()
 	if req.UpdateMask == nil {
-		mask = resource.PopulatedPaths(set.ProtoReflect(), "")
+		mask = schema.PopulatedPaths(set.ProtoReflect(), "")
 	}
 	if err := checkSettings(set); err != nil {
 		return nil, err
 	}
 	for _, path := range mask {
-		if err := resource.SetField((&argonv1.Settings{}).ProtoReflect(), set.ProtoReflect(), path); err != nil {
+		if err := schema.SetField((&argonv1.Settings{}).ProtoReflect(), set.ProtoReflect(), path); err != nil {
 			return nil, resource.Invalidf("update cluster settings: %w", err)
 		}
 	}

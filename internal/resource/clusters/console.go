@@ -14,16 +14,17 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
-	"github.com/argon-cluster/argon/internal/resource/consolecert"
-	"github.com/argon-cluster/argon/internal/schedule/consoleip"
+	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/consolecert"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
+	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
-	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
 // This file validates the console's address and ACME settings, and installs its certificate.
@@ -74,7 +75,7 @@ func (s Service) checkConsole(ctx context.Context, set *argonv1.Settings, mask [
 func withSettings(old, set *argonv1.Settings, mask []string) *argonv1.Settings {
 	next := cmp.Or(proto.CloneOf(old), &argonv1.Settings{})
 	for _, path := range mask {
-		_ = resource.SetField(next.ProtoReflect(), set.ProtoReflect(), path) // SetCluster has validated the path.
+		_ = schema.SetField(next.ProtoReflect(), set.ProtoReflect(), path) // SetCluster has validated the path.
 	}
 	return next
 }

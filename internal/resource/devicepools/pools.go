@@ -1,154 +1,94 @@
-// Package devicepools implements the operations on device pools. Package placement allocates their
+// Package devicepools holds the rules of device pools, and lists the servers' devices. Package placement allocates the
 // devices to machines.
 package devicepools
 
 import (
-	"cmp"
 	"context"
+	"fmt"
+	"regexp"
 	"slices"
+	"strings"
 
-	"google.golang.org/protobuf/proto"
-
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
-// Service implements the operations of the DevicePoolService.
-type Service struct{ Env *resource.Env }
+// Kind returns the rules of device pools.
+func Kind() standard.Kind {
+	return standard.Rules[*catalogv1.DevicePool, *argonv1.DevicePool]{Validate: validate, Plan: plan, Show: show, Warn: warn}
+}
 
-// CreateDevicePool adds a pool. Its devices stay with the host until a machine needs them.
-func (s Service) CreateDevicePool(ctx context.Context, req *argonv1.CreateDevicePoolRequest) (*argonv1.CreateDevicePoolResponse, error) {
-	if err := resource.CheckName(catalog.KindDevicePool, req.GetName()); err != nil {
-		return nil, err
+var (
+	pciAddress = regexp.MustCompile(`^[0-9a-f]{4,8}:[0-9a-f]{2}:[0-9a-f]{2}\.[0-7]$`)
+	usbPort    = regexp.MustCompile(`^\d+-\d+(\.\d+)*$`)
+)
+
+// validate checks that the addresses in a pool's locations suit its bus.
+func validate(pool *catalogv1.DevicePool) error {
+	pattern, example := pciAddress, "0000:01:00.0"
+	if len(pool.GetSpec().GetUsbIds()) > 0 {
+		pattern, example = usbPort, "1-2.3"
 	}
-	var pool *argonv1.DevicePool
-	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		if placement.DevicePool(st, req.GetName()) != nil {
-			return resource.AlreadyExists(catalog.KindDevicePool, req.GetName())
+	for _, at := range pool.GetSpec().GetLocations() {
+		if _, address, has := strings.Cut(at, "/"); has && !pattern.MatchString(address) {
+			return fmt.Errorf("invalid location %.80q (want SERVER or SERVER/ADDRESS, such as s1/%s)", at, example)
 		}
-		pool = &argonv1.DevicePool{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: req.GetName()}, Spec: proto.CloneOf(req.GetSpec())}
-		txn.Create(pool)
-		return check(st, txn, nil, pool)
-	})
-	if err != nil {
-		return nil, err
 	}
-	return &argonv1.CreateDevicePoolResponse{Pool: poolView(st, pool)}, nil
+	return nil
 }
 
-// ListDevicePools returns the pools that the caller may see, in name order.
-func (s Service) ListDevicePools(ctx context.Context, req *argonv1.ListDevicePoolsRequest) (*argonv1.ListDevicePoolsResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	seesAll, project := resource.RightsOf(ctx, st).Cluster >= authz.Viewer, cmp.Or(st.Project(), record.DefaultProject)
-	list, next, err := resource.Page(req, resource.ByNames(&st.DevicePools, req.GetNamePrefix()), func(p *argonv1.DevicePool) bool {
-		return seesAll || slices.Contains(p.GetSpec().GetProjects(), project)
-	})
-	if err != nil {
-		return nil, err
-	}
-	view := memberView
-	if seesAll {
-		view = poolView
-	}
-	return &argonv1.ListDevicePoolsResponse{Pools: resource.MapViews(st, list, view), NextPageToken: next}, nil
-}
-
-// GetDevicePool returns a pool with its devices.
-func (s Service) GetDevicePool(ctx context.Context, req *argonv1.GetDevicePoolRequest) (*argonv1.GetDevicePoolResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	pool, err := find(st, resource.AnyRevision(req.GetName()))
-	if err != nil {
-		return nil, err
-	}
-	return &argonv1.GetDevicePoolResponse{Pool: poolView(st, pool)}, nil
-}
-
-// SetDevicePool changes a pool. Running machines keep their devices.
-func (s Service) SetDevicePool(ctx context.Context, req *argonv1.SetDevicePoolRequest) (*argonv1.SetDevicePoolResponse, error) {
-	paths := req.GetUpdateMask().GetPaths()
-	if req.GetUpdateMask() == nil {
-		paths = resource.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
-	}
-	var pool *argonv1.DevicePool
-	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		old, err := find(st, req)
-		if err != nil {
-			return err
+// plan checks that the servers of new locations exist.
+func plan(_ context.Context, w standard.Write, old, pool *catalogv1.DevicePool) error {
+	for _, at := range pool.GetSpec().GetLocations() {
+		server, _, _ := strings.Cut(at, "/")
+		if _, ok := resource.ByName(&w.State.Servers, server); !ok && !slices.Contains(old.GetSpec().GetLocations(), at) {
+			return resource.NotFound(catalog.KindServer, server)
 		}
-		pool = proto.CloneOf(old)
-		for _, path := range paths {
-			if err := resource.SetField(pool.GetSpec().ProtoReflect(), req.GetSpec().ProtoReflect(), path); err != nil {
-				return resource.Invalidf("update device pool %s: %w", req.GetName(), err)
+	}
+	return nil
+}
+
+// show reveals nothing about servers or other projects to a tenant.
+func show(ctx context.Context, st *catalog.State, pool *catalogv1.DevicePool, out *argonv1.DevicePool) bool {
+	tenant := resource.CallerScope(ctx, st).Tenant
+	if tenant && !slices.Contains(pool.GetSpec().GetProjects(), record.ProjectName(st.Project())) {
+		return false
+	}
+	out.Status = status(st, pool)
+	if tenant {
+		out.Status.Devices, out.Spec.Locations, out.Spec.Projects, out.Meta.LastChange = nil, nil, nil, nil
+	}
+	return true
+}
+
+func status(st *catalog.State, pool *catalogv1.DevicePool) *argonv1.DevicePoolStatus {
+	status := &argonv1.DevicePoolStatus{}
+	for s := range st.Servers.InProject() {
+		for _, d := range s.GetInventory().GetDevices() {
+			if !placement.InPool(pool, s, d) {
+				continue
+			}
+			device := deviceView(st, s, d)
+			status.Devices = append(status.Devices, device)
+			status.Total++
+			if d.GetProblem() == "" && device.GetMachine() == "" && placement.CanRunWorkloads(st, s.GetMeta().GetId()) {
+				status.Free++
 			}
 		}
-		s.Env.SetChangedBy(ctx, st, pool.GetMeta())
-		txn.Put(pool)
-		return check(st, txn, old, pool)
-	})
-	if err != nil {
-		return nil, err
 	}
-	return &argonv1.SetDevicePoolResponse{Pool: poolView(st, pool)}, nil
+	return status
 }
 
-// RemoveDevicePool deletes a pool that no machine refers to.
-func (s Service) RemoveDevicePool(ctx context.Context, req *argonv1.RemoveDevicePoolRequest) (*argonv1.RemoveDevicePoolResponse, error) {
-	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		pool, err := find(st, req)
-		if err != nil {
-			return err
-		}
-		for m := range st.Machines.Values() {
-			if slices.Contains(m.GetSpec().GetDevicePools(), req.GetName()) {
-				return resource.Errorf(resource.ReasonInUse, "%s is used by machine %s", resource.Object{Kind: catalog.KindDevicePool, Name: req.GetName()}, record.QualifiedName(m))
-			}
-		}
-		txn.Delete(pool)
+func warn(pool *argonv1.DevicePool) []string {
+	usable := func(d *argonv1.HostDeviceView) bool { return d.GetDevice().GetProblem() == "" }
+	if slices.ContainsFunc(pool.GetStatus().GetDevices(), usable) {
 		return nil
-	})
-	if err != nil {
-		return nil, err
 	}
-	return &argonv1.RemoveDevicePoolResponse{}, nil
-}
-
-// ListHostDevices returns the devices that the servers last reported.
-func (s Service) ListHostDevices(ctx context.Context, req *argonv1.ListHostDevicesRequest) (*argonv1.ListHostDevicesResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	only, err := resource.ServerID(st, req.GetServer())
-	if err != nil {
-		return nil, err
-	}
-	servers, next, err := resource.Page(req, resource.ByNames(&st.Servers, ""), func(s *argonv1.Server) bool { return only == "" || s.GetMeta().GetId() == only })
-	if err != nil {
-		return nil, err
-	}
-	res := &argonv1.ListHostDevicesResponse{NextPageToken: next}
-	for _, server := range servers {
-		for _, d := range server.GetInventory().GetDevices() {
-			res.Devices = append(res.Devices, deviceView(st, server, d))
-		}
-	}
-	return res, nil
-}
-
-func find(st *catalog.State, req resource.RecordRequest) (*argonv1.DevicePool, error) {
-	pool := placement.DevicePool(st, req.GetName())
-	if pool == nil {
-		return nil, resource.NotFound(catalog.KindDevicePool, req.GetName())
-	}
-	return pool, resource.CheckRevision(catalog.KindDevicePool, pool.GetMeta(), req)
+	return []string{fmt.Sprintf("device pool %s has no usable device yet: check the list of the servers' devices",
+		pool.GetMeta().GetName())}
 }

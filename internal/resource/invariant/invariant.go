@@ -12,13 +12,13 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource/kinds"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // These are the levels of a finding. See argonv1.FindingLevel.
@@ -99,24 +99,27 @@ func (r *report) about(st *catalog.State, kind string, meta *argonv1.Meta) subje
 }
 
 // each checks all records of one kind.
-func each[T record.Named](r *report, st *catalog.State, kind string, all *catalog.Records[T], check func(subject, T)) {
+func each[T schema.Object](r *report, st *catalog.State, kind string, all *catalog.Records[T], check func(subject, T)) {
 	for one := range all.Values() {
 		s, project := r.about(st, kind, one.GetMeta()), one.GetMeta().GetProject()
 		if catalog.OwnedByProjects(kind) && project != record.InternalProject {
 			s.needs(catalog.KindProject, project, st.ProjectByKey(project) != nil)
 		}
-		s.validate(checkLimits(any(one).(proto.Message).ProtoReflect()))
+		checkSpec(s, one)
 		check(s, one)
 	}
 }
 
-// checkLimits applies the limits of all requests to the spec of a record, if it has a spec.
-func checkLimits(r protoreflect.Message) error {
-	spec := r.Descriptor().Fields().ByName("spec")
-	if spec == nil {
-		return nil
+// checkSpec applies the rules that the schema declares, and those of the write path.
+func checkSpec(s subject, r schema.Object) {
+	if k, err := kinds.All().Named(s.kind); err == nil {
+		s.validate(standard.Validate(k, r))
+	} else if spec := schema.Spec(r); spec != nil {
+		s.validate(fieldlimit.Check(spec))
 	}
-	return fieldlimit.Check(r.Get(spec).Message().Interface())
+	for _, ref := range schema.References(r) {
+		s.needs(ref.Kind, ref.Name, !standard.Dangles(s.st, ref))
+	}
 }
 
 func (s subject) add(level argonv1.FindingLevel, invariant, format string, args ...any) {

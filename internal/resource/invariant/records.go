@@ -6,17 +6,15 @@ import (
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
-	"github.com/argon-cluster/argon/internal/resource/devicepools"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/shares"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
-	"github.com/argon-cluster/argon/internal/schedule/placement"
-	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
@@ -36,12 +34,12 @@ func checkRecords(r *report, st *catalog.State) {
 	each(r, st, catalog.KindFloatingIP, &st.FloatingIPs, checkFloatingIP)
 	each(r, st, catalog.KindProject, &st.Projects, checkProject)
 	each(r, st, catalog.KindUser, &st.Users, checkUser)
-	each(r, st, catalog.KindGroup, &st.Groups, checkGroup)
+	each(r, st, catalog.KindGroup, &st.Groups, noRules)
 	each(r, st, catalog.KindBackupPolicy, &st.BackupPolicies, checkBackupPolicy)
 	each(r, st, catalog.KindBackupJob, &st.BackupJobs, checkBackupJob)
 	each(r, st, catalog.KindTask, &st.Tasks, checkTask)
-	each(r, st, catalog.KindDevicePool, &st.DevicePools, checkDevicePool)
-	each(r, st, catalog.KindBackupTarget, &st.BackupTargets, checkBackupTarget)
+	each(r, st, catalog.KindDevicePool, &st.DevicePools, noRules)
+	each(r, st, catalog.KindBackupTarget, &st.BackupTargets, noRules)
 	each(r, st, catalog.KindNotifier, &st.Notifiers, noRules)
 	each(r, st, catalog.KindStore, &st.Stores, noRules)
 }
@@ -98,9 +96,6 @@ func checkWorkload(s subject, r catalog.Record) {
 	}
 	for _, mount := range spec.GetShares() {
 		s.needs("share", mount.GetName(), record.IsShare(catalog.NamedIn(&s.st.Apps, project, mount.GetName())))
-	}
-	for _, name := range spec.GetDevicePools() {
-		s.needs(catalog.KindDevicePool, name, placement.DevicePool(s.st, name) != nil)
 	}
 	for _, port := range spec.GetPorts() {
 		if owner := machines.OtherPublisher(s.st, r.(record.Named).GetMeta().GetName(), port); owner != "" {
@@ -204,34 +199,9 @@ func checkProject(s subject, p *argonv1.Project) {
 }
 
 func checkUser(s subject, u *argonv1.User) {
-	checkRoles(s, u.GetSpec().GetRoles())
 	for _, name := range u.GetSpec().GetGroups() {
 		s.needs(catalog.KindGroup, name, catalog.Named(&s.st.Groups, name) != nil)
 	}
-}
-
-func checkGroup(s subject, g *argonv1.Group) { checkRoles(s, g.GetSpec().GetRoles()) }
-
-func checkRoles(s subject, roles []*argonv1.RoleBinding) {
-	for _, role := range roles {
-		checkGrantees(s, role.GetProject())
-	}
-}
-
-// checkGrantees finds grants that would apply to a future project with the name of a removed one.
-func checkGrantees(s subject, projects ...string) {
-	for _, name := range projects {
-		s.needs(catalog.KindProject, name, s.st.ProjectByKey(record.ProjectKey(name)) != nil)
-	}
-}
-
-func checkDevicePool(s subject, p *argonv1.DevicePool) {
-	s.validate(devicepools.CheckStored(p))
-	checkGrantees(s, p.GetSpec().GetProjects()...)
-}
-
-func checkBackupTarget(s subject, t *argonv1.BackupTarget) {
-	checkGrantees(s, t.GetSpec().GetProjects()...)
 }
 
 func checkBackupPolicy(s subject, p *argonv1.BackupPolicy) {

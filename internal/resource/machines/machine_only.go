@@ -4,6 +4,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -48,7 +49,7 @@ func RejectMachineSettings(_ *catalog.State, app *argonv1.App) error {
 		"system_uuid", "direct_boot",
 	} {
 		f := m.Descriptor().Fields().ByName(name)
-		if m.Has(f) && (f.Message() == nil || f.IsMap() || len(resource.PopulatedPaths(m.Get(f).Message(), "")) > 0) {
+		if m.Has(f) && (f.Message() == nil || f.IsMap() || len(schema.PopulatedPaths(m.Get(f).Message(), "")) > 0) {
 			return resource.Invalidf("%s: %s applies only to virtual machines", is, f.JSONName())
 		}
 	}

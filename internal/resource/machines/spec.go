@@ -15,12 +15,13 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/image/fetch"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/networks"
 )
 
 // Limits of a machine spec. This file holds the defaults, validation and update rules of all spec
@@ -158,14 +159,14 @@ var unmaskableFields = map[string]string{
 func setSpec(name string, s, to *argonv1.MachineSpec, mask *fieldmaskpb.FieldMask) error {
 	paths := mask.GetPaths()
 	if mask == nil {
-		paths = resource.PopulatedPaths(to.ProtoReflect(), "")
+		paths = schema.PopulatedPaths(to.ProtoReflect(), "")
 	}
 	for _, path := range paths {
 		field, _, _ := strings.Cut(path, ".")
 		if how := unmaskableFields[field]; how != "" {
 			return resource.Invalidf("machine %s: %s cannot be set with an update mask: use %s", name, field, how)
 		}
-		if err := resource.SetField(s.ProtoReflect(), to.ProtoReflect(), path); err != nil {
+		if err := schema.SetField(s.ProtoReflect(), to.ProtoReflect(), path); err != nil {
 			return resource.Invalidf("machine %s: %w", name, err)
 		}
 	}
@@ -191,7 +192,7 @@ func updatesFieldTree(req *argonv1.SetMachineRequest, field string) bool {
 // updatedPaths returns the paths of the spec fields that req updates.
 func updatedPaths(req *argonv1.SetMachineRequest) []string {
 	if req.UpdateMask == nil {
-		return resource.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
+		return schema.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
 	}
 	return req.GetUpdateMask().GetPaths()
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -57,7 +58,7 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 	is, n := resource.Object{Kind: "network", Name: old.GetMeta().GetName()}, proto.CloneOf(old)
 	paths := req.GetUpdateMask().GetPaths()
 	if req.UpdateMask == nil {
-		paths = resource.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
+		paths = schema.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
 	}
 	for _, path := range paths {
 		if path == "overlay.mtu" {
@@ -75,7 +76,7 @@ func alterNetwork(st *catalog.State, old *argonv1.Network, req *argonv1.SetNetwo
 		case !below("bridged.bgp_peer") && len(old.GetSpec().GetBridged().GetSubnets()) == 0:
 			return nil, resource.Invalidf("%s: cannot set a range or gateway: its machines get their addresses and gateway from outside the cluster", is)
 		}
-		if err := resource.SetField(n.GetSpec().ProtoReflect(), proto.CloneOf(req.GetSpec()).ProtoReflect(), path); err != nil {
+		if err := schema.SetField(n.GetSpec().ProtoReflect(), proto.CloneOf(req.GetSpec()).ProtoReflect(), path); err != nil {
 			return nil, resource.Invalidf("%s: %w", is, err)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -54,13 +55,13 @@ func alterRule(st *catalog.State, old *argonv1.FirewallRule, req *argonv1.SetFir
 	r := proto.CloneOf(old)
 	paths := req.GetUpdateMask().GetPaths()
 	if req.UpdateMask == nil {
-		paths = resource.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
+		paths = schema.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
 	}
 	for _, path := range paths {
 		if path == "network_id" {
 			return nil, resource.Invalidf("%s: the network cannot be changed: create a new rule in the other network", is)
 		}
-		if err := resource.SetField(r.GetSpec().ProtoReflect(), proto.CloneOf(req.GetSpec()).ProtoReflect(), path); err != nil {
+		if err := schema.SetField(r.GetSpec().ProtoReflect(), proto.CloneOf(req.GetSpec()).ProtoReflect(), path); err != nil {
 			return nil, resource.Invalidf("%s: %w", is, err)
 		}
 	}

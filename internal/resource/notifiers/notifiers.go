@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -147,10 +148,10 @@ func (s Service) SetNotifier(ctx context.Context, req *argonv1.SetNotifierReques
 func updated(old *argonv1.Notifier, req *argonv1.SetNotifierRequest) (*argonv1.Notifier, error) {
 	n, paths := proto.CloneOf(old), req.GetUpdateMask().GetPaths()
 	if req.GetUpdateMask() == nil {
-		paths = resource.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
+		paths = schema.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
 	}
 	for _, path := range paths {
-		if err := resource.SetField(n.GetSpec().ProtoReflect(), req.GetSpec().ProtoReflect(), path); err != nil {
+		if err := schema.SetField(n.GetSpec().ProtoReflect(), req.GetSpec().ProtoReflect(), path); err != nil {
 			return nil, resource.Invalidf("update notifier %s: %w", req.GetName(), err)
 		}
 	}

@@ -41,7 +41,7 @@ var operations = map[string]operation{
 	argonv1connect.MachineServiceCopyMachineProcedure:          {kind: catalog.KindMachine, title: "Clone machine %s", interruptible: true},
 	argonv1connect.MachineServiceCheckpointMachineProcedure:    {kind: catalog.KindMachine, title: "Checkpoint machine %s"},
 	argonv1connect.MachineServiceSuspendMachineProcedure:       {kind: catalog.KindMachine, title: "Suspend machine %s"},
-	argonv1connect.ResourceServiceApplyProcedure:               {title: "Apply manifests", interruptible: true},
+	argonv1connect.ApplyServiceApplyProcedure:                  {title: "Apply manifests", interruptible: true},
 	argonv1connect.ClusterServiceBackupClusterProcedure:        {kind: catalog.KindCluster, title: "Back up the catalog", interruptible: true},
 	argonv1connect.TaskServiceCreateUploadProcedure:            {kind: catalog.KindImage, title: "Upload image %s", interruptible: true},
 	argonv1connect.SnapshotServiceCreateSnapshotProcedure:      {kind: catalog.KindVolume, title: "Take a snapshot of %s"},

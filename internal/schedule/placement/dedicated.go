@@ -7,6 +7,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
@@ -101,12 +102,12 @@ func hasFreeDevices(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) bo
 }
 
 // DevicePool returns the named pool, or nil.
-func DevicePool(st *catalog.State, name string) *argonv1.DevicePool {
+func DevicePool(st *catalog.State, name string) *catalogv1.DevicePool {
 	return catalog.NamedIn(&st.DevicePools, "", name)
 }
 
 // InPool reports whether a server's device belongs to a pool, which may be nil.
-func InPool(pool *argonv1.DevicePool, s *argonv1.Server, d *argonv1.HostDevice) bool {
+func InPool(pool *catalogv1.DevicePool, s *argonv1.Server, d *argonv1.HostDevice) bool {
 	ids, at, server := pool.GetSpec().GetPciIds(), pool.GetSpec().GetLocations(), s.GetMeta().GetName()
 	if d.GetBus() == argonv1.DeviceBus_DEVICE_BUS_USB {
 		ids = pool.GetSpec().GetUsbIds()

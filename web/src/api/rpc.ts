@@ -1,10 +1,11 @@
 import { AccessService } from "@/gen/argon/v1/access_service_pb";
 import { AppService } from "@/gen/argon/v1/app_service_pb";
+import { ApplyService } from "@/gen/argon/v1/apply_service_pb";
 import { AuthService } from "@/gen/argon/v1/auth_service_pb";
 import { BackupService } from "@/gen/argon/v1/backup_service_pb";
 import { CheckpointService } from "@/gen/argon/v1/checkpoint_service_pb";
 import { ClusterService } from "@/gen/argon/v1/cluster_service_pb";
-import { DevicePoolService } from "@/gen/argon/v1/device_pool_service_pb";
+import { DevicePoolService } from "@/gen/argon/v1/device_pool_pb";
 import { EventService } from "@/gen/argon/v1/event_service_pb";
 import { FirewallService } from "@/gen/argon/v1/firewall_service_pb";
 import { FloatingIPService } from "@/gen/argon/v1/floating_ip_service_pb";
@@ -27,6 +28,7 @@ import { WatchService } from "@/gen/argon/v1/watch_service_pb";
 export const rpc = {
   access: AccessService.method,
   app: AppService.method,
+  apply: ApplyService.method,
   auth: AuthService.method,
   backup: BackupService.method,
   checkpoint: CheckpointService.method,

@@ -3,7 +3,7 @@ import { batch, signal } from "@preact/signals";
 import { call, sessionEnded, sessionToken, tokenKey } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { LoginRequestSchema, type WhoAmIResponse } from "@/gen/argon/v1/auth_service_pb";
-import { AccessRole, AccessScope, permission } from "@/gen/argon/v1/permission_pb";
+import { AccessRole, AccessScope, type Permission, permission } from "@/gen/argon/v1/permission_pb";
 import { enumName } from "@/lib/format";
 import { navigate } from "@/lib/router";
 
@@ -13,14 +13,17 @@ const callbackPath = "/login/callback";
 /** The user and the user's roles. It keeps its value after the session ends, so that the page stays mounted. */
 export const identity = signal<WhoAmIResponse | undefined>(undefined);
 
+/** A standard method that has been bound to a kind requires that kind's permission. */
+const permissionOf = (method: DescMethod & { requires?: Permission }) => method.requires ?? getOption(method, permission);
+
 export const userName = () => identity.value?.user?.user?.meta?.name ?? "";
 export const hasRoles = () => Boolean(identity.value?.clusterRole || identity.value?.projects.length);
-export const isProjectScoped = (method: DescMethod) => getOption(method, permission).scope === AccessScope.PROJECT;
+export const isProjectScoped = (method: DescMethod) => permissionOf(method).scope === AccessScope.PROJECT;
 
 /** Reports whether the user may call a method in a project, or in any project if none is given. */
 export function can(method: DescMethod, project?: string): boolean {
   const me = identity.value;
-  const { scope, role } = getOption(method, permission);
+  const { scope, role } = permissionOf(method);
   if (!me) return false;
   if (me.clusterRole >= role) return true;
   if (scope === AccessScope.CLUSTER || scope === AccessScope.HOST) return false;
@@ -29,7 +32,7 @@ export function can(method: DescMethod, project?: string): boolean {
 
 /** Names the role that a method requires. */
 export function requirement(method: DescMethod): string {
-  const { scope, role } = getOption(method, permission);
+  const { scope, role } = permissionOf(method);
   return `Requires the ${enumName(AccessRole, role)} role${scope === AccessScope.CLUSTER ? " for the cluster" : ""}.`;
 }
 

@@ -1,7 +1,7 @@
 import { call, stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { live } from "@/api/store";
-import { type ApplyStep, type ManifestFile } from "@/gen/argon/v1/resource_service_pb";
+import { type ApplyStep, type ManifestFile } from "@/gen/argon/v1/apply_service_pb";
 import { type Action, type Values } from "@/lib/action";
 import { lines } from "@/lib/parse";
 import { col } from "@/ui/columns";
@@ -57,13 +57,13 @@ function applyCommand(v: Values): string[] {
 /** Runs the steps of a plan that the user has seen. */
 const applyPlan = (v: Values, files: ManifestFile[], steps: ApplyStep[]): Action => ({
   label: "Apply",
-  method: rpc.resource.apply,
+  method: rpc.apply.apply,
   project: v.project,
   description: <Bullets items={steps.map((step) => step.summary)} />,
   command: () => applyCommand(v),
   async run({ project }, { onProgress }) {
     const warnings = [];
-    for await (const progress of stream(rpc.resource.apply, { files, steps }, { project })) {
+    for await (const progress of stream(rpc.apply.apply, { files, steps }, { project })) {
       onProgress(`${progress.resource?.kind} ${progress.resource?.name}`);
       warnings.push(...progress.warnings);
     }
@@ -73,7 +73,7 @@ const applyPlan = (v: Values, files: ManifestFile[], steps: ApplyStep[]): Action
 
 const loadProject: Action = {
   label: "Load Compose project",
-  method: rpc.resource.convertCompose,
+  method: rpc.apply.convertCompose,
   description: "Creates or updates a project. You review the changes before they are applied.",
   fields: {
     directory: {
@@ -96,7 +96,7 @@ const loadProject: Action = {
   async run(v, { files: chosen = [] }) {
     const { name, directory, project } = v;
     const converted = await call(
-      rpc.resource.convertCompose,
+      rpc.apply.convertCompose,
       {
         name,
         directory,
@@ -107,7 +107,7 @@ const loadProject: Action = {
       { project },
     );
     const files = [converted.manifest!];
-    const { steps, warnings } = await call(rpc.resource.planApply, { files }, { project });
+    const { steps, warnings } = await call(rpc.apply.planApply, { files }, { project });
     return (
       <>
         <Report
@@ -131,7 +131,7 @@ interface ComposeProject {
 const removeProject = ({ name, project, storage }: ComposeProject): Action => ({
   label: "Remove",
   title: `Remove Compose project ${name}`,
-  method: rpc.resource.prune,
+  method: rpc.apply.prune,
   project,
   danger: "The project's apps stop and are removed, together with its networks and secrets.",
   fields: {
@@ -148,7 +148,7 @@ const removeProject = ({ name, project, storage }: ComposeProject): Action => ({
     const selector = { [projectLabel]: name };
     const scope = { delete: true, keepData: !volumes };
     const { removals, warnings } = await call(
-      rpc.resource.planApply,
+      rpc.apply.planApply,
       { ...scope, pruneSelector: selector },
       { project },
     );
@@ -156,7 +156,7 @@ const removeProject = ({ name, project, storage }: ComposeProject): Action => ({
       const { kind, name } = resource!;
       onProgress(`${kind} ${name}`);
       await call(
-        rpc.resource.prune,
+        rpc.apply.prune,
         { ...scope, selector, kind, name, revision, force: true, acceptedLosses },
         { project },
       );

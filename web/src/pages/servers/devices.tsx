@@ -1,9 +1,9 @@
-import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
-import { type DevicePoolSpec, type DevicePoolView, type HostDeviceView } from "@/gen/argon/v1/device_pool_service_pb";
-import { action, type Actions, creation, type Field, nameField, on, removal, type Values } from "@/lib/action";
+import { type DevicePool, type DevicePoolSpec, type HostDeviceView } from "@/gen/argon/v1/device_pool_pb";
+import { type Field, type Values } from "@/lib/action";
 import { useQuery } from "@/lib/hooks";
 import { commaList } from "@/lib/parse";
+import { resourceKind } from "@/lib/resource";
 import { col } from "@/ui/columns";
 import { Failure } from "@/ui/display";
 import { Card } from "@/ui/layout";
@@ -32,44 +32,24 @@ const poolSpec = (v: Values) => ({
   description: v.description,
 });
 
-const createPool = () =>
-  action(rpc.devicePool.createDevicePool, {
-    ...creation("device-pool", "Create device pool"),
-    fields: { name: nameField, ...poolFields() },
-    request: (v) => ({ name: v.name, spec: poolSpec(v) }),
-  });
-
-function poolMenu({ pool }: DevicePoolView): Actions {
-  if (!pool?.meta) return [];
-  const { name, revision } = pool.meta;
-  const subject = pinned("device-pool", pool.meta);
-  return [
-    action(rpc.devicePool.setDevicePool, {
-      ...on(subject, "Edit", "device-pool set"),
-      edit: true,
-      fields: poolFields(pool.spec),
-      request: (v, { changed }) => ({ name, revision, spec: poolSpec(v), updateMask: { paths: changed } }),
-    }),
-    action(rpc.devicePool.removeDevicePool, removal(subject, "device-pool", "The pool and its grants are lost.")),
-  ];
-}
+const pools = resourceKind("devicePool", { command: "device-pool", fields: poolFields, spec: poolSpec });
 
 export function DevicePools() {
-  const { data, error } = useQuery(rpc.devicePool.listDevicePools, {}, { refreshMs: 15_000 });
+  const { rows, error } = pools.useList(15_000);
   return (
-    <Card title="Device pools" actions={[createPool()]}>
+    <Card title="Device pools" actions={[pools.create("Create device pool")]}>
       <Failure error={error} />
-      <Table<DevicePoolView>
+      <Table<DevicePool>
         label="device pools"
-        rows={data?.pools}
+        rows={rows}
         columns={[
-          col.text("Name", (p) => p.pool?.meta?.name),
-          col.text("IDs", (p) => p.pool?.spec?.pciIds.join(", ") || p.pool?.spec?.usbIds.join(", ")),
-          col.text("Free", (p) => `${p.free} of ${p.total}`),
-          col.text("Projects", (p) => p.pool?.spec?.projects.join(", ")),
-          col.text("Description", (p) => p.pool?.spec?.description),
+          col.text("Name", (p) => p.meta?.name),
+          col.text("IDs", (p) => p.spec?.pciIds.join(", ") || p.spec?.usbIds.join(", ")),
+          col.text("Free", (p) => `${p.status?.free} of ${p.status?.total}`),
+          col.text("Projects", (p) => p.spec?.projects.join(", ")),
+          col.text("Description", (p) => p.spec?.description),
         ]}
-        menu={poolMenu}
+        menu={(p) => [pools.edit(p), pools.remove(p, "The pool and its grants are lost.")]}
       />
     </Card>
   );

@@ -1,4 +1,4 @@
-package resource
+package schema
 
 import (
 	"fmt"
@@ -10,6 +10,21 @@ import (
 
 // This file handles field masks (google.protobuf.FieldMask), which select the fields that a request
 // changes.
+
+// The paths of the fields that clients can write.
+const (
+	SpecPath       = "spec"
+	LabelsPath     = "meta.labels"
+	ProtectionPath = "meta.deletion_protection"
+)
+
+// Writable returns the mask that replaces every field that clients can write.
+func Writable() []string { return []string{SpecPath, LabelsPath, ProtectionPath} }
+
+// IsWritable reports whether clients can write the field at a path of a resource.
+func IsWritable(path string) bool {
+	return slices.Contains(Writable(), path) || strings.HasPrefix(path, SpecPath+".")
+}
 
 // PopulatedPaths returns the sorted paths of all populated fields of m. It descends into nested
 // messages, except those that represent a single value, such as a timestamp.

@@ -1,0 +1,164 @@
+// Package crud implements the commands create, ls, show, set and rm for the kinds that have the standard methods. The
+// package of a noun supplies the help text, the flags of the spec and the columns.
+package crud
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/cliflag"
+	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+// Commands completes the commands of the kind R. Each method takes a command that has only its help text and the
+// flags of the spec, and returns it.
+type Commands[R schema.Object] struct {
+	Session *session.Session
+	Columns []output.Column[R]
+}
+
+// Names lists the names of the resources for shell completion.
+func Names[R schema.Object](ctx context.Context, c *client.Client) ([]string, error) {
+	all, err := client.List[R](ctx, c, "", nil)
+	return completion.RecordNames(all, func(r R) R { return r }), err
+}
+
+// Create completes "create NAME". The command's flags must be bound to spec.
+func (k Commands[R]) Create(cmd *cobra.Command, spec proto.Message) *cobra.Command {
+	cmd.Use, cmd.Args = "create NAME", command.Takes("NAME")
+	format, meta := cliflag.AddFormat(cmd), &argonv1.Meta{}
+	cliflag.AddLabels(cmd, &meta.Labels)
+	cliflag.AddProtection(cmd, &meta.DeletionProtection)
+	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		meta.Name = args[0]
+		created, warnings, err := client.Create(ctx, c, k.resource(meta, spec))
+		if err != nil {
+			return err
+		}
+		k.Session.Warn(warnings)
+		return output.PrintOne(k.Session.Out, *format, created, k.Columns)
+	})
+	return cmd
+}
+
+// List completes "ls".
+func (k Commands[R]) List(cmd *cobra.Command) *cobra.Command {
+	var prefix string
+	var selector map[string]string
+	cmd.Use, cmd.Args = "ls", command.NoArgs
+	format := cliflag.AddFormat(cmd)
+	cliflag.AddPrefixFilter(cmd, &prefix)
+	cliflag.AddLabelFilter(cmd, &selector)
+	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		all, err := client.List[R](ctx, c, prefix, selector)
+		if err != nil {
+			return err
+		}
+		return output.PrintList(k.Session.Out, *format, all, k.Columns)
+	})
+	return cmd
+}
+
+// Show completes "show NAME". details returns the fields that follow the columns.
+func (k Commands[R]) Show(cmd *cobra.Command, details func(R) []output.Column[R]) *cobra.Command {
+	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "show NAME", command.Takes("NAME"), completion.Args(k.Session, Names[R])
+	format := cliflag.AddFormat(cmd)
+	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		r, err := client.Get[R](ctx, c, args[0])
+		if err != nil {
+			return err
+		}
+		return output.ShowOne(k.Session.Out, *format, r, k.Columns, details(r), metaFields(r))
+	})
+	return cmd
+}
+
+func metaFields[R schema.Object](r R) (fields []output.Column[R]) {
+	if labels := r.GetMeta().GetLabels(); len(labels) > 0 {
+		fields = append(fields, output.Text("labels", func(R) string { return output.Labels(labels) }))
+	}
+	if r.GetMeta().GetDeletionProtection() {
+		fields = append(fields, output.Text("deletion protection", func(R) string { return "on" }))
+	}
+	return fields
+}
+
+// Set completes "set NAME". fields maps each flag to the path of its field in spec.
+func (k Commands[R]) Set(cmd *cobra.Command, spec proto.Message, fields map[string]string) *cobra.Command {
+	var labels cliflag.Labels
+	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "set NAME", command.Takes("NAME"), completion.Args(k.Session, Names[R])
+	format := cliflag.AddFormat(cmd)
+	labels.Add(cmd)
+	cliflag.AddProtectionChange(cmd)
+	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		paths := changedPaths(cmd, fields)
+		if len(paths) == 0 {
+			return command.Usagef(cmd, "specify at least one setting to change")
+		}
+		old, err := client.Get[R](ctx, c, args[0])
+		if err != nil {
+			return err
+		}
+		if err := changeMeta(cmd, labels, old.GetMeta()); err != nil {
+			return err
+		}
+		updated, warnings, err := client.Update(ctx, c, k.resource(old.GetMeta(), spec), paths...)
+		if err != nil {
+			return err
+		}
+		k.Session.Warn(warnings)
+		return output.PrintOne(k.Session.Out, *format, updated, k.Columns)
+	})
+	return cmd
+}
+
+func changedPaths(cmd *cobra.Command, fields map[string]string) (paths []string) {
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		switch {
+		case fields[f.Name] != "":
+			paths = append(paths, schema.SpecPath+"."+fields[f.Name])
+		case f.Name == "label":
+			paths = append(paths, schema.LabelsPath)
+		case f.Name == cliflag.ProtectionFlag:
+			paths = append(paths, schema.ProtectionPath)
+		}
+	})
+	return paths
+}
+
+func changeMeta(cmd *cobra.Command, labels cliflag.Labels, meta *argonv1.Meta) error {
+	set, remove, err := labels.Read(cmd)
+	for _, key := range remove {
+		delete(meta.Labels, key)
+	}
+	proto.Merge(meta, &argonv1.Meta{Labels: set})
+	if protect := cliflag.ProtectionChange(cmd); protect != nil {
+		meta.DeletionProtection = *protect
+	}
+	return err
+}
+
+// Remove completes "rm NAME...".
+func (k Commands[R]) Remove(cmd *cobra.Command) *cobra.Command {
+	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "rm NAME...", command.TakesSome("NAME"), completion.Each(k.Session, Names[R])
+	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		return k.Session.ForEach(args, schema.Noun(schema.KindFor[R]())+" %s removed", func(name string) error {
+			return confirm.ExplainProtection(client.Delete[R](ctx, c, name))
+		})
+	})
+	return cmd
+}
+
+func (Commands[R]) resource(meta *argonv1.Meta, spec proto.Message) R {
+	return schema.Fill(schema.New(schema.KindFor[R]()), meta, spec).(R)
+}

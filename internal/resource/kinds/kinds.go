@@ -1,0 +1,14 @@
+// Package kinds lists the kinds that have the standard methods. It contains no rules.
+package kinds
+
+import (
+	"github.com/argon-cluster/argon/internal/resource/devicepools"
+	"github.com/argon-cluster/argon/internal/resource/standard"
+)
+
+// All returns the rules of every kind in argonv1.Resource.
+func All() standard.Kinds {
+	return standard.Kinds{
+		devicepools.Kind(),
+	}
+}

@@ -1,0 +1,108 @@
+package standard
+
+import (
+	"context"
+	"iter"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/resource"
+)
+
+// Service implements the operations of ResourceService. It is safe for concurrent use.
+type Service struct {
+	Env   *resource.Env
+	Kinds Kinds
+}
+
+// GetResource returns one resource. A resource that the caller may not see does not exist (A2).
+func (s Service) GetResource(ctx context.Context, req *argonv1.GetResourceRequest) (*argonv1.GetResourceResponse, error) {
+	k, err := s.Kinds.Named(req.GetKind())
+	if err != nil {
+		return nil, err
+	}
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if r := st.Lookup(k.name(), req.GetName()); r != nil {
+		if shown := k.show(ctx, st, r); shown != nil {
+			return &argonv1.GetResourceResponse{Resource: schema.Wrap(shown)}, nil
+		}
+	}
+	return nil, resource.NotFound(k.name(), req.GetName())
+}
+
+// ListResources returns one page of the resources that the caller may see.
+func (s Service) ListResources(
+	ctx context.Context, req *argonv1.ListResourcesRequest,
+) (*argonv1.ListResourcesResponse, error) {
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return s.list(ctx, st, req)
+}
+
+func (s Service) list(
+	ctx context.Context, st *catalog.State, req *argonv1.ListResourcesRequest,
+) (*argonv1.ListResourcesResponse, error) {
+	k, err := s.Kinds.Named(req.GetKind())
+	if err != nil {
+		return nil, err
+	}
+	visible := func(from string) iter.Seq[schema.Object] {
+		return func(yield func(schema.Object) bool) {
+			for r := range st.From(k.name(), from) {
+				if shown := k.show(ctx, st, r); shown != nil && !yield(shown) {
+					return
+				}
+			}
+		}
+	}
+	page, next, err := resource.Page(req, resource.WithPrefix(visible, req.GetNamePrefix()), func(r schema.Object) bool {
+		return resource.HasLabels(r.GetMeta().GetLabels(), req.GetSelector())
+	})
+	res := &argonv1.ListResourcesResponse{NextPageToken: next}
+	for _, r := range page {
+		res.Resources = append(res.Resources, schema.Wrap(r))
+	}
+	return res, err
+}
+
+// WatchResources sends the differences between successive lists. A status can depend on any record, so each change
+// of the catalog costs one list.
+func (s Service) WatchResources(
+	ctx context.Context, req *argonv1.WatchResourcesRequest, stream resource.Sender[argonv1.WatchResourcesResponse],
+) error {
+	query := &argonv1.ListResourcesRequest{Kind: req.GetKind(), NamePrefix: req.GetNamePrefix(), Selector: req.GetSelector()}
+	list := func(st *catalog.State) (*argonv1.ListResourcesResponse, error) { return s.list(ctx, st, query) }
+	var sent []*argonv1.Resource
+	return resource.Watch(ctx, s.Env, list, func(now *argonv1.ListResourcesResponse) error {
+		res := difference(sent, now.GetResources())
+		sent = now.GetResources()
+		return stream.Send(res)
+	})
+}
+
+func difference(before, after []*argonv1.Resource) *argonv1.WatchResourcesResponse {
+	old := map[string]*argonv1.Resource{}
+	for _, r := range before {
+		old[schema.Unwrap(r).GetMeta().GetId()] = r
+	}
+	res := &argonv1.WatchResourcesResponse{}
+	for _, r := range after {
+		id := schema.Unwrap(r).GetMeta().GetId()
+		if !proto.Equal(old[id], r) {
+			res.Resources = append(res.Resources, r)
+		}
+		delete(old, id)
+	}
+	res.RemovedIds = slices.Sorted(maps.Keys(old))
+	return res
+}

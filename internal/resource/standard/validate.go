@@ -1,0 +1,41 @@
+package standard
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
+	"buf.build/go/protovalidate"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
+)
+
+// Validate checks the rules that depend on nothing but a record's spec.
+func Validate(k Kind, r schema.Object) error {
+	// A request has already passed these limits, but a merged or a restored spec has not.
+	if err := fieldlimit.Check(schema.Spec(r)); err != nil {
+		return err
+	}
+	err := protovalidate.Validate(schema.Spec(r), protovalidate.WithFailFast())
+	if invalid, ok := errors.AsType[*protovalidate.ValidationError](err); ok {
+		return errors.New(describeViolation(invalid.Violations[0]))
+	} else if err != nil {
+		return err
+	}
+	return k.validate(r)
+}
+
+// describeViolation adds the schema's example to the message, because a pattern alone is hard to read.
+func describeViolation(v *protovalidate.Violation) string {
+	if v.FieldDescriptor == nil {
+		return v.String()
+	}
+	rules := proto.GetExtension(v.FieldDescriptor.Options(), validate.E_Field).(*validate.FieldRules)
+	if examples := cmp.Or(rules.GetRepeated().GetItems(), rules).GetString().GetExample(); len(examples) > 0 {
+		return fmt.Sprintf("%s (want a value such as %s)", v, examples[0])
+	}
+	return v.String()
+}

@@ -1,0 +1,249 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+)
+
+// This file is the conformance suite of the standard methods. It runs for every kind.
+
+// kindSample holds specs of one kind in JSON: two valid ones, and invalid ones with a part of their errors.
+type kindSample struct {
+	first, second string
+	invalid       map[string]string
+}
+
+var kindSamples = map[string]kindSample{
+	"device-pool": {
+		first:  `{"pciIds": ["10de:2204"], "projects": ["shop"]}`,
+		second: `{"usbIds": ["0529:0001"], "description": "dongles"}`,
+		invalid: map[string]string{
+			`{}`:                   "one of pci_ids, usb_ids",
+			`{"pciIds": ["10DE"]}`: "such as 10de:2204",
+			`{"pciIds": ["10de:2204"], "projects": ["none"]}`:    `project "none" does not exist`,
+			`{"pciIds": ["10de:2204"], "locations": ["none"]}`:   `server "none" does not exist`,
+			`{"pciIds": ["10de:2204"], "locations": ["s1/1-2"]}`: "invalid location",
+		},
+	},
+}
+
+// resourceField returns the JSON of a request's field "resource".
+func resourceField(kind, meta, spec string) string {
+	return fmt.Sprintf(`"resource": {%q: {"meta": {%s}, "spec": %s}}`, strings.ReplaceAll(kind, "-", "_"), meta, spec)
+}
+
+func (a actor) create(kind, name, spec string) reply {
+	a.t.Helper()
+	return a.ok("CreateResource", "{%s}", resourceField(kind, fmt.Sprintf(`"name": %q`, name), spec))
+}
+
+// kindTest calls the standard methods for one kind as a cluster admin.
+type kindTest struct {
+	actor
+	kindSample
+	kind string
+}
+
+// write returns the fields of a request that writes the resource "a".
+func (k kindTest) write(spec string, meta ...string) string {
+	return resourceField(k.kind, strings.Join(append(meta, `"name": "a"`), ", "), spec)
+}
+
+func (k kindTest) named() string { return fmt.Sprintf(`"kind": %q, "name": "a"`, k.kind) }
+
+func (k kindTest) client() argonv1connect.ResourceServiceClient {
+	return argonv1connect.NewResourceServiceClient(k.actor, k.server.URL)
+}
+
+// expect checks the spec and the generation of the resource "a".
+func (k kindTest) expect(spec string, generation int64) {
+	k.t.Helper()
+	res, err := k.client().GetResource(k.t.Context(), &argonv1.GetResourceRequest{Kind: k.kind, Name: "a"})
+	want := &argonv1.CreateResourceRequest{}
+	if err := errors.Join(err, protojson.Unmarshal([]byte("{"+k.write(spec)+"}"), want)); err != nil {
+		k.t.Fatal(err)
+	}
+	got := schema.Unwrap(res.GetResource())
+	sameSpec := proto.Equal(schema.Spec(got), schema.Spec(schema.Unwrap(want.GetResource())))
+	if !sameSpec || got.GetMeta().GetGeneration() != generation {
+		k.t.Errorf("got %v, want generation %d with %s", got, generation, spec)
+	}
+}
+
+func TestStandardMethods(t *testing.T) {
+	w := newTenants(t)
+	for _, kind := range schema.Kinds() {
+		for name, test := range map[string]func(kindTest){
+			"update": kindTest.update, "rules": kindTest.rules, "dry run": kindTest.dryRun, "retry": kindTest.retry,
+			"concurrent retries": kindTest.concurrentRetries, "list and watch": kindTest.listAndWatch,
+		} {
+			t.Run(kind+"/"+name, func(t *testing.T) {
+				k := kindTest{w.root, kindSamples[kind], kind}
+				if k.t = t; k.first == "" {
+					t.Fatal("add the kind to kindSamples")
+				}
+				test(k)
+				k.ok("DeleteResource", "{%s}", k.named())
+				k.fails("does not exist", "GetResource", "{%s}", k.named())
+			})
+		}
+	}
+}
+
+func (k kindTest) update() {
+	revision := `"revision": ` + k.create(k.kind, "a", k.first).get("revision")
+	k.expect(k.first, 1)
+	k.ok("UpdateResource", `{%s, "updateMask": "spec"}`, k.write(k.second, revision))
+	k.fails("was changed since", "UpdateResource", `{%s, "updateMask": "spec"}`, k.write(k.first, revision))
+	k.fails("was changed since", "DeleteResource", "{%s, %s}", k.named(), revision)
+	k.fails("another ID", "UpdateResource", "{%s}", k.write("{}", `"id": "X"`))
+	k.fails("output only", "UpdateResource", "{%s}", k.write("{}", `"project": "shop"`))
+	for path, want := range map[string]string{"meta.id": "cannot write", "status": "cannot write", "spec.no": "no field"} {
+		k.fails(want, "UpdateResource", `{%s, "updateMask": %q}`, k.write(k.first), path)
+	}
+	k.ok("UpdateResource", "{%s}", k.write("{}", `"deletionProtection": true`))
+	k.fails("deletion protection", "DeleteResource", "{%s}", k.named())
+	k.ok("UpdateResource", `{%s, "updateMask": "meta.deletionProtection"}`, k.write(k.first))
+	k.expect(k.second, 2)
+}
+
+// rules checks that creations, updates and their dry runs reject a spec with the same error.
+func (k kindTest) rules() {
+	refusals := map[string]string{}
+	for spec, want := range k.invalid {
+		k.fails(want, "CreateResource", "{%s}", k.write(spec))
+		_, err := k.try("CreateResource", `{%s, "validateOnly": true}`, k.write(spec))
+		refusals[spec] = fmt.Sprint(err)
+	}
+	k.fails("invalid label", "CreateResource", "{%s}", k.write(k.first, `"labels": {"a=b": "c"}`))
+	k.create(k.kind, "a", k.first)
+	for spec, want := range refusals {
+		k.fails(want, "UpdateResource", `{%s, "updateMask": "spec"}`, k.write(spec))
+		k.fails(want, "UpdateResource", `{%s, "updateMask": "spec", "validateOnly": true}`, k.write(spec))
+	}
+	k.expect(k.first, 1)
+}
+
+func (k kindTest) dryRun() {
+	const options = `"validateOnly": true, "requestId": "dry"`
+	_, dry, _ := strings.Cut(string(k.ok("CreateResource", "{%s, %s}", k.write(k.first), options)), `"spec"`)
+	if real := k.create(k.kind, "a", k.first); dry == "" || !real.has(dry) {
+		k.t.Errorf("the dry run returned %s, but the real call %s", dry, real)
+	}
+	k.fails("already exists", "CreateResource", "{%s, %s}", k.write(k.first), options)
+	k.ok("UpdateResource", `{%s, "updateMask": "spec", %s}`, k.write(k.second), options)
+	k.ok("DeleteResource", "{%s, %s}", k.named(), options)
+	k.expect(k.first, 1)
+}
+
+// retry repeats each request after a later change, which the repetition must not undo.
+func (k kindTest) retry() {
+	create := fmt.Sprintf(`{%s, "requestId": "create %s"}`, k.write(k.first), k.kind)
+	update := fmt.Sprintf(`{%s, "updateMask": "spec", "requestId": "update %s"}`, k.write(k.second), k.kind)
+	remove := fmt.Sprintf(`{%s, "requestId": "delete %s"}`, k.named(), k.kind)
+	for range 2 {
+		k.ok("CreateResource", "%s", create)
+		k.ok("UpdateResource", "%s", update)
+		k.ok("UpdateResource", `{%s, "updateMask": "spec"}`, k.write(k.first))
+		k.expect(k.first, 3)
+	}
+	k.fails("already used", "UpdateResource", "%s", create)
+	k.ok("DeleteResource", "%s", remove)
+	k.fails("was then removed", "CreateResource", "%s", create)
+	k.create(k.kind, "a", k.second)
+	k.ok("DeleteResource", "%s", remove)
+	k.expect(k.second, 1)
+}
+
+func (k kindTest) concurrentRetries() {
+	var calls sync.WaitGroup
+	for range 8 {
+		calls.Go(func() {
+			if _, err := k.try("CreateResource", `{%s, "requestId": "twin %s"}`, k.write(k.first), k.kind); err != nil {
+				k.t.Error(err)
+			}
+		})
+	}
+	calls.Wait()
+}
+
+func (k kindTest) listAndWatch() {
+	ctx, cancel := context.WithTimeout(k.t.Context(), time.Minute)
+	defer cancel()
+	id := k.ok("CreateResource", "{%s}", k.write(k.first, `"labels": {"env": "prod"}`)).get("id")
+	k.create(k.kind, "b", k.first)
+	token := k.ok("ListResources", `{"kind": %q, "pageSize": 1}`, k.kind).get("nextPageToken")
+	if next := k.ok("ListResources", `{"kind": %q, "pageToken": %q}`, k.kind, token); next.get("name") != "b" {
+		k.t.Errorf("the second page is %s", next)
+	}
+	prod := &argonv1.WatchResourcesRequest{Kind: k.kind, Selector: map[string]string{"env": "prod"}}
+	stream := opened(k.client().WatchResources(ctx, prod))
+	receive := func(changed int, removed ...string) {
+		k.t.Helper()
+		if !stream.Receive() || len(stream.Msg().GetResources()) != changed || !slices.Equal(stream.Msg().GetRemovedIds(), removed) {
+			k.t.Errorf("got %v, %v, want %d changes and the removal of %v", stream.Msg(), stream.Err(), changed, removed)
+		}
+	}
+	receive(1)
+	k.ok("UpdateResource", "{%s}", resourceField(k.kind, `"name": "b", "labels": {"env": "prod"}`, "{}"))
+	receive(1)
+	k.ok("UpdateResource", `{%s, "updateMask": "meta.labels"}`, k.write("{}"))
+	receive(0, id)
+}
+
+func TestDryRunOnFullCatalog(t *testing.T) {
+	w := newTenants(t)
+	w.must(w.store.SetFull(t.Context(), true))
+	pool := resourceField("device-pool", `"name": "a"`, kindSamples["device-pool"].first)
+	w.root.fails("catalog is full", "CreateResource", `{%s, "validateOnly": true}`, pool)
+}
+
+func TestReferencesDecideDeletion(t *testing.T) {
+	w := newTenants(t)
+	const gpu = `{"kind": "device-pool", "name": "gpu"}`
+	w.root.create("device-pool", "gpu", `{"pciIds": ["10de:2204"], "projects": ["lab", "shop", "default"]}`)
+	for _, project := range []string{"", "shop"} {
+		meta, spec := &argonv1.Meta{Name: "web", Project: project}, &argonv1.MachineSpec{DevicePools: []string{"gpu", "gpu"}}
+		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{Meta: meta, Spec: spec}))
+	}
+	w.root.fails("used by machines web, shop/web", "DeleteResource", gpu)
+	w.root.ok("RemoveProject", `{"name": "lab"}`)
+	if pool := w.root.ok("GetResource", gpu); pool.has(`"lab"`) || !pool.has(`"shop"`) || pool.get("generation") != "2" {
+		t.Errorf("after the removal of a project: %s", pool)
+	}
+}
+
+func TestTenantSeesOnlyGrantedPools(t *testing.T) {
+	w := newTenants(t)
+	tenant := w.member("owner", authz.Admin, "shop")
+	w.root.create("device-pool", "gpu", `{"pciIds": ["10de:2204"], "projects": ["lab", "shop"]}`)
+	w.root.create("device-pool", "hidden", `{"pciIds": ["10de:2204"], "projects": ["lab"]}`)
+	for _, rpc := range []string{"ListResources", "WatchResources"} {
+		if res := tenant.ok(rpc, `{"kind": "device-pool"}`); !res.has("gpu") || res.has("hidden") || res.has(`"lab"`) {
+			t.Errorf("%s: %s", rpc, res)
+		}
+	}
+	tenant.fails("does not exist", "GetResource", `{"kind": "device-pool", "name": "hidden"}`)
+	tenant.fails("unknown kind", "ListResources", `{"kind": "credential"}`)
+	tenant.fails("unknown kind", "CreateResource", `{}`)
+	document := manifest("{kind: device-pool, name: hidden, spec: {pciIds: ['10de:2204']}}")
+	tenant.ok("PlanApply", "%s", document)
+	tenant.fails("for the whole cluster", "Apply", "%s", document)
+	if res := w.root.ok("ListEvents", `{"kind": "audit", "name": "hidden"}`); !res.has("CreateDevicePool") || !res.has("DENIED") {
+		t.Errorf("audit log: %s", res)
+	}
+}

@@ -1,0 +1,59 @@
+import { getOption, type MessageInitShape } from "@bufbuild/protobuf";
+import { pinned } from "@/api/client";
+import { rpc } from "@/api/rpc";
+import { type Resource, ResourceSchema } from "@/gen/argon/v1/resource_service_pb";
+import { kind as kindOption } from "@/gen/argon/v1/rules_pb";
+import { action, type Field, nameField, on, removal, type Values } from "@/lib/action";
+import { useQuery } from "@/lib/hooks";
+
+type Case = NonNullable<Resource["kind"]["case"]>;
+type Kinds = { [K in Case]: Extract<Resource["kind"], { case: K }>["value"] };
+type ResourceInit = MessageInitShape<typeof ResourceSchema>;
+type Inits = { [K in Case]: Extract<ResourceInit["kind"], { case: K }>["value"] };
+
+interface Form<K extends Case> {
+  /** The CLI's command group, such as "device-pool". */
+  command: string;
+  /** Returns the form's fields, each named by its path in the spec. */
+  fields(spec?: Kinds[K]["spec"]): Record<string, Field>;
+  spec(values: Values): Inits[K]["spec"];
+}
+
+/** Binds the standard methods to one kind, and returns its list and its actions. */
+export function resourceKind<K extends Case>(field: K, form: Form<K>) {
+  const { name: kind, read, write } = getOption(ResourceSchema.field[field].message!, kindOption);
+  const list = { ...rpc.resource.listResources, requires: read };
+  const writing = <M>(method: M) => ({ ...method, requires: write });
+  const wrap = (meta: { name: string; revision?: bigint }, values: Values) =>
+    ({ kind: { case: field, value: { meta, spec: form.spec(values) } } }) as ResourceInit;
+  return {
+    useList(refreshMs?: number) {
+      const { data, error } = useQuery(list, { kind }, { refreshMs });
+      return { rows: data?.resources.map((r) => r.kind.value as Kinds[K]), error };
+    },
+    create: (label: string) =>
+      action(writing(rpc.resource.createResource), {
+        label,
+        command: (v) => [...form.command.split(" "), "create", v.name || "NAME"],
+        fields: { name: nameField, ...form.fields() },
+        request: (v) => ({ resource: wrap({ name: v.name }, v) }),
+      }),
+    edit: ({ meta, spec }: Kinds[K]) =>
+      meta &&
+      action(writing(rpc.resource.updateResource), {
+        ...on(pinned(kind, meta), "Edit", `${form.command} set`),
+        edit: true,
+        fields: form.fields(spec),
+        request: (v, { changed }) => ({
+          resource: wrap(meta, v),
+          updateMask: { paths: changed.map((path) => `spec.${path}`) },
+        }),
+      }),
+    remove: ({ meta }: Kinds[K], danger: string) =>
+      meta &&
+      action(writing(rpc.resource.deleteResource), {
+        ...removal(pinned(kind, meta), form.command, danger),
+        request: () => ({ kind, name: meta.name }),
+      }),
+  };
+}
