@@ -12,7 +12,8 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null)
 LDFLAGS := -s -w -X main.version=$(VERSION)
 # Use the same flags in every step so that all steps share the build cache. The linker would discard
 # the debug information.
-GO      := CGO_ENABLED=0 GOFLAGS="-trimpath -gcflags=all=-dwarf=false $(GOFLAGS)" go
+export GOFLAGS := -trimpath -gcflags=all=-dwarf=false $(GOFLAGS)
+GO      := CGO_ENABLED=0 go
 TOOL    := $(GO) tool -modfile=tools/go.mod
 BUF     := $(GO) tool -modfile=tools/buf/go.mod buf
 GUEST   := build/tiny.img
@@ -159,11 +160,11 @@ RACE_CORE := $(addprefix ./internal/,agent/fence agent/network cluster/lease clu
 
 .PHONY: build-race
 build-race:
-	go build -trimpath -race $(RACE_CORE)
+	go build -race $(RACE_CORE)
 
 .PHONY: test-race-core
 test-race-core: needs-ci ## Run the replication and fencing tests with the race detector
-	go test -trimpath -race $(UNIT) $(RACE_CORE) | $(REPORT)
+	go test -race $(UNIT) $(RACE_CORE) | $(REPORT)
 
 .PHONY: test-e2e
 test-e2e: needs-ci $(WEB_MODULES) build $(GUEST) ## Run the end-to-end tests not covered by test or qualify

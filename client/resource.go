@@ -40,10 +40,7 @@ func Create[R schema.Object](ctx context.Context, c *Client, r R) (_ R, warnings
 // Update replaces the fields at the given paths, such as "spec.description". Without paths, it replaces the populated
 // fields. If r has a revision, Update fails if a user has changed the resource since.
 func Update[R schema.Object](ctx context.Context, c *Client, r R, paths ...string) (_ R, warnings []string, _ error) {
-	req := &argonv1.UpdateResourceRequest{Resource: schema.Wrap(r)}
-	if len(paths) > 0 {
-		req.UpdateMask = &fieldmaskpb.FieldMask{Paths: paths}
-	}
+	req := &argonv1.UpdateResourceRequest{Resource: schema.Wrap(r), UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}}
 	res, err := c.Resources.UpdateResource(ctx, req)
 	return unwrap[R](res.GetResource()), res.GetWarnings(), err
 }

@@ -119,3 +119,8 @@ func Fill(r Object, meta *argonv1.Meta, spec proto.Message) Object {
 	}
 	return r
 }
+
+// IsComputed reports whether the cluster chooses the value of a field that the client leaves empty.
+func IsComputed(f protoreflect.FieldDescriptor) bool {
+	return proto.GetExtension(f.Options(), argonv1.E_Computed).(bool)
+}

@@ -8,7 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
-// This file applies projects, groups and users.
+// This file applies projects and users.
 
 func (p *State) readProjects(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Access.ListProjects, &argonv1.ListProjectsRequest{})
@@ -29,25 +29,6 @@ func writeProject(ctx context.Context, c Service, s Step, report *argonv1.ApplyR
 		return err
 	}
 	_, err := mutate(ctx, c, c.Access.SetProject, &argonv1.SetProjectRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision})
-	return err
-}
-
-func (p *State) readGroups(ctx context.Context, c Service) error {
-	list, err := query(ctx, c.Access.ListGroups, &argonv1.ListGroupsRequest{})
-	for _, v := range list.GetGroups() {
-		group := v.GetGroup()
-		p.add(catalog.KindGroup, group.GetMeta(), &argonv1.CreateGroupRequest{Name: group.GetMeta().GetName(), Spec: group.GetSpec()})
-	}
-	return err
-}
-
-func writeGroup(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) error {
-	as := s.desired.(*argonv1.CreateGroupRequest)
-	if len(s.changes) == 0 {
-		_, err := mutate(ctx, c, c.Access.CreateGroup, as)
-		return err
-	}
-	_, err := mutate(ctx, c, c.Access.SetGroup, &argonv1.SetGroupRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision})
 	return err
 }
 

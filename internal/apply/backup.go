@@ -103,29 +103,3 @@ func writeBackupTarget(ctx context.Context, c Service, s Step, report *argonv1.A
 	})
 	return err
 }
-
-func (p *State) readBackupPolicies(ctx context.Context, c Service) error {
-	st, err := c.Env.CurrentState(ctx)
-	if err != nil {
-		return err
-	}
-	for r := range st.BackupPolicies.Values() {
-		p.add(catalog.KindBackupPolicy, r.GetMeta(), &argonv1.CreateBackupPolicyRequest{Name: r.GetMeta().GetName(), Spec: proto.CloneOf(r.GetSpec())})
-	}
-	return nil
-}
-
-func writeBackupPolicy(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
-	as := s.desired.(*argonv1.CreateBackupPolicyRequest)
-	if len(s.changes) == 0 {
-		_, err = mutate(ctx, c, c.BackupPolicies.CreateBackupPolicy, as)
-		return err
-	}
-	_, err = mutate(ctx, c, c.BackupPolicies.SetBackupPolicy, &argonv1.SetBackupPolicyRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision})
-	return err
-}
-
-func removeBackupPolicy(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.BackupPolicies.RemoveBackupPolicy, &argonv1.RemoveBackupPolicyRequest{Name: r.GetName(), Revision: r.GetRevision()})
-	return err
-}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -111,8 +112,9 @@ var outputOnly = []protoreflect.FullName{"argon.v1.SecretRef.version", "argon.v1
 func omitClusterFields(kind string, present map[string]any, m protoreflect.Message, prefix string) {
 	for name, inside := range present {
 		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))
+		computed := schema.IsComputed(f) || slices.Contains(kindNamed(kind).defaulted, prefix+name)
 		switch {
-		case slices.Contains(outputOnly, f.FullName()), slices.Contains(kindNamed(kind).defaulted, prefix+name) && isZero(m, f):
+		case slices.Contains(outputOnly, f.FullName()), computed && isZero(m, f):
 			delete(present, name)
 		case isMessage(f):
 			fields, _ := inside.(map[string]any)

@@ -79,13 +79,7 @@ var kinds = []kind{
 		read:       (*State).readProjects,
 		write:      writeProject,
 	},
-	{
-		record:     catalog.KindGroup,
-		request:    &argonv1.CreateGroupRequest{},
-		changeable: []string{"spec"},
-		read:       (*State).readGroups,
-		write:      writeGroup,
-	},
+	standardKind(catalog.KindGroup),
 	{
 		record:     catalog.KindUser,
 		request:    &argonv1.CreateUserRequest{},
@@ -210,15 +204,7 @@ var kinds = []kind{
 		read:       (*State).readBackupTargets,
 		write:      writeBackupTarget,
 	},
-	{
-		record:     catalog.KindBackupPolicy,
-		request:    &argonv1.CreateBackupPolicyRequest{},
-		changeable: []string{"spec"},
-		defaulted:  []string{"spec.target"},
-		read:       (*State).readBackupPolicies,
-		write:      writeBackupPolicy,
-		remove:     removeBackupPolicy,
-	},
+	standardKind(catalog.KindBackupPolicy),
 }
 
 // Kinds lists the names of the document kinds in dependency order.

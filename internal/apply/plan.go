@@ -155,7 +155,7 @@ var instanceSuffix = regexp.MustCompile(`-[0-9]+$`)
 // exists in the cluster nor is defined by another document.
 func (p *State) checkReferences(d *Document, desired []*Document) error {
 	var found problems
-	for _, r := range reference.All(d.Request) {
+	for _, r := range d.references() {
 		r.Name = fetch.Redact(r.Name)
 		has := func(kind, name string) bool {
 			return slices.ContainsFunc(desired, func(d *Document) bool { return d.Kind == kind && d.Name == name })

@@ -185,6 +185,8 @@ func (p pruner) exemption(key resource.Object) string {
 		return fmt.Sprintf("it inherited the label %s when it was cloned", label)
 	case p.keepData && (key.Kind == catalog.KindVolume || key.Kind == kindShare):
 		return "it holds data"
+	case p.state.usedElsewhere[key]:
+		return "another project uses it"
 	case kindNamed(key.Kind).remove == nil:
 		return fmt.Sprintf("a %s must be removed individually", key.Kind)
 	}

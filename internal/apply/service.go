@@ -36,22 +36,21 @@ type CallFunc func(ctx context.Context, request proto.Message, run func(context.
 
 // Service implements the operations of ApplyService. It is safe for concurrent use.
 type Service struct {
-	Env            *resource.Env
-	Images         images.Service
-	Networks       networks.Service
-	Volumes        volumes.Service
-	Machines       machines.Service
-	Apps           apps.Service
-	Shares         shares.Service
-	Resources      standard.Service
-	Secrets        secrets.Service
-	Notifiers      notifiers.Service
-	Stores         stores.Service
-	Firewall       networks.Firewall
-	FloatingIPs    networks.FloatingIPs
-	Access         access.Service
-	BackupTargets  backups.Targets
-	BackupPolicies backups.Policies
+	Env           *resource.Env
+	Images        images.Service
+	Networks      networks.Service
+	Volumes       volumes.Service
+	Machines      machines.Service
+	Apps          apps.Service
+	Shares        shares.Service
+	Resources     standard.Service
+	Secrets       secrets.Service
+	Notifiers     notifiers.Service
+	Stores        stores.Service
+	Firewall      networks.Firewall
+	FloatingIPs   networks.FloatingIPs
+	Access        access.Service
+	BackupTargets backups.Targets
 
 	call CallFunc
 }
@@ -59,23 +58,22 @@ type Service struct {
 // NewService returns a Service that makes every change through the "call" function.
 func NewService(env *resource.Env, freezer *volumes.Freezer, call CallFunc) Service {
 	return Service{
-		Env:            env,
-		Images:         images.Service{Env: env},
-		Networks:       networks.Service{Env: env},
-		Volumes:        volumes.Service{Env: env, Freezer: freezer},
-		Machines:       machines.Service{Env: env, Freezer: freezer},
-		Apps:           apps.Service{Env: env},
-		Shares:         shares.Service{Env: env},
-		Resources:      standard.Service{Env: env, Kinds: resourcekinds.All()},
-		Secrets:        secrets.Service{Env: env},
-		Notifiers:      notifiers.Service{Env: env},
-		Stores:         stores.Service{Env: env},
-		Firewall:       networks.Firewall{Env: env},
-		FloatingIPs:    networks.FloatingIPs{Env: env},
-		Access:         access.Service{Env: env},
-		BackupTargets:  backups.Targets{Env: env},
-		BackupPolicies: backups.Policies{Env: env},
-		call:           call,
+		Env:           env,
+		Images:        images.Service{Env: env},
+		Networks:      networks.Service{Env: env},
+		Volumes:       volumes.Service{Env: env, Freezer: freezer},
+		Machines:      machines.Service{Env: env, Freezer: freezer},
+		Apps:          apps.Service{Env: env},
+		Shares:        shares.Service{Env: env},
+		Resources:     standard.Service{Env: env, Kinds: resourcekinds.All()},
+		Secrets:       secrets.Service{Env: env},
+		Notifiers:     notifiers.Service{Env: env},
+		Stores:        stores.Service{Env: env},
+		Firewall:      networks.Firewall{Env: env},
+		FloatingIPs:   networks.FloatingIPs{Env: env},
+		Access:        access.Service{Env: env},
+		BackupTargets: backups.Targets{Env: env},
+		call:          call,
 	}
 }
 

@@ -12,6 +12,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
@@ -24,12 +27,22 @@ func standardKind(name string) kind {
 		for _, wrapped := range list.GetResources() {
 			r := schema.Unwrap(wrapped)
 			p.add(name, r.GetMeta(), r)
+			p.addForeignUser(c.Env.CachedState(ctx), object(name, r.GetMeta().GetName()))
 		}
 		return err
 	}
 	return kind{
 		record: name, request: schema.New(name), changeable: schema.Writable(),
 		read: read, write: writeResource, remove: removeResource,
+	}
+}
+
+// addForeignUser records whether another project uses a resource. A State lacks the resources of other projects.
+func (p *State) addForeignUser(st *catalog.State, key resource.Object) {
+	for kind, user := range st.Referrers(key.Kind, key.Name) {
+		if catalog.OwnedByProjects(kind) && !st.Owns(user) {
+			p.usedElsewhere[key] = true
+		}
 	}
 }
 
@@ -93,4 +106,17 @@ func removeResource(ctx context.Context, c Service, r *argonv1.PruneRequest) err
 	req := &argonv1.DeleteResourceRequest{Kind: r.GetKind(), Name: r.GetName(), Revision: r.GetRevision()}
 	_, err := mutate(ctx, c, c.Resources.DeleteResource, req)
 	return err
+}
+
+// references returns the references of a document whose targets must exist.
+func (d *Document) references() (list []reference.Reference) {
+	if schema.Kind(d.Kind) == nil {
+		return reference.All(d.Request)
+	}
+	for _, r := range schema.References(d.Request) {
+		if r.OnDelete != argonv1.OnDelete_ON_DELETE_KEEP {
+			list = append(list, reference.Reference{Kind: r.Kind, Name: r.Name, Field: schema.SpecPath})
+		}
+	}
+	return list
 }

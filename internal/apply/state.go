@@ -47,6 +47,8 @@ type State struct {
 	secretVersions map[string]uint32
 	// halted holds the apps that are stopped, and the jobs whose last run has failed.
 	halted map[resource.Object]bool
+	// usedElsewhere holds the resources that another project uses.
+	usedElsewhere map[resource.Object]bool
 }
 
 func newState() *State {
@@ -60,6 +62,7 @@ func newState() *State {
 		volumes:        map[string]*argonv1.Volume{},
 		running:        map[resource.Object]bool{},
 		secretVersions: map[string]uint32{},
+		usedElsewhere:  map[resource.Object]bool{},
 		halted:         map[resource.Object]bool{},
 	}
 }

@@ -114,7 +114,7 @@ func omitPlannedStorage(spec *argonv1.AppSpec, steps []Step) {
 }
 
 func (c Service) dryRunApp(ctx context.Context, st *catalog.State, s Step, request *argonv1.CreateAppRequest) (*catalog.State, error) {
-	return c.Env.DryRun(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
+	return c.Env.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
 		app := proto.CloneOf(catalog.NamedIn(&st.Apps, st.Project(), s.Name))
 		if len(s.changes) == 0 || app == nil {
 			return apps.PlanCreate(st, txn, request, nil)

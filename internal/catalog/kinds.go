@@ -96,10 +96,10 @@ var (
 		asLeaf().
 		global(always, allIDs(func(st *State) *Records[*argonv1.User] { return &st.Users })).
 		private(privacy[*argonv1.User]{hidden: always[*argonv1.User], redact: redactUser})
-	groups = named[*argonv1.Group](KindGroup).
-		in(func(st *State) *Records[*argonv1.Group] { return &st.Groups }, nameLinks).
+	groups = named[*catalogv1.Group](KindGroup).
+		in(func(st *State) *Records[*catalogv1.Group] { return &st.Groups }, nameLinks).
 		asLeaf().
-		global(always, allIDs(func(st *State) *Records[*argonv1.Group] { return &st.Groups }))
+		global(always, allIDs(func(st *State) *Records[*catalogv1.Group] { return &st.Groups }))
 	credentials = named[*argonv1.Credential](KindCredential).
 			in(func(st *State) *Records[*argonv1.Credential] { return &st.Credentials }, nameLinks).
 			asLeaf().
@@ -119,8 +119,8 @@ var (
 			asLeaf().
 			private(privacy[*argonv1.BackupTarget]{redact: redactBackupTarget})
 
-	backupPolicies = named[*argonv1.BackupPolicy](KindBackupPolicy).
-			in(func(st *State) *Records[*argonv1.BackupPolicy] { return &st.BackupPolicies }, nameLinks).
+	backupPolicies = named[*catalogv1.BackupPolicy](KindBackupPolicy).
+			in(func(st *State) *Records[*catalogv1.BackupPolicy] { return &st.BackupPolicies }, nameLinks).
 			asLeaf()
 
 	backupJobs = named[*argonv1.BackupJob](KindBackupJob).

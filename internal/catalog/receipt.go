@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"slices"
 	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -57,7 +58,9 @@ func (x *Txn) AddReceipt(ctx context.Context, callerID, requestID string, r Rece
 	for _, old := range res.Kvs[min(len(res.Kvs), maxReceipts-1):] {
 		c.ops = append(c.ops, clientv3.OpDelete(string(old.Key)))
 	}
-	x.changes = append(x.changes, c)
+	// Only the first failed condition is reported. A concurrent twin of the request must cause a conflict, so that the
+	// caller retries and finds the receipt, and not the error for a name that is taken.
+	x.changes = slices.Insert(x.changes, 0, c)
 	return nil
 }
 

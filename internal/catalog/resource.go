@@ -6,14 +6,20 @@ import (
 	"iter"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 )
 
 // This file gives access to records whose kind is known only at run time, and reserves the specs of the kinds in
 // schema.Kinds for the write path in resource/standard (docs/decisions/0116).
 
-// NewRecord returns an empty record of a kind in NamedKinds.
-func NewRecord(kind string) schema.Object { return kindOf(Ref{Kind: kind}).empty().(schema.Object) }
+// NewRecord returns a record of a kind in schema.Kinds, with a new ID and an empty spec. See NewMeta.
+func (st *State) NewRecord(kind, name string) schema.Object {
+	r := kindOf(Ref{Kind: kind}).empty().(schema.Object)
+	return schema.Fill(r, &argonv1.Meta{Id: NewID(), Name: name, Project: scopeOf(kind, st.project)}, schema.Spec(r))
+}
 
 // Lookup returns a record of a kind in NamedKinds by its name, or nil. See Named.
 func (st *State) Lookup(kind, name string) schema.Object {
@@ -67,16 +73,26 @@ func appendReferenceLinks(links []string, r Record) []string {
 	return links
 }
 
-// CreateWithSpec is like Create, but accepts every kind. Only the write path may call it.
-func (x *Txn) CreateWithSpec(r Record) *Txn { return x.add(r, creating) }
+// CreateUnchecked is like Create, but accepts any spec. Only the write path may call it.
+func (x *Txn) CreateUnchecked(r Record) *Txn { return x.add(r, creating) }
 
-// PutWithSpec is like Put, but accepts every kind. Only the write path may call it.
-func (x *Txn) PutWithSpec(r Record) *Txn { return x.add(r, putting) }
+// PutUnchecked is like Put, but accepts any spec. Only the write path may call it.
+func (x *Txn) PutUnchecked(r Record) *Txn { return x.add(r, putting) }
 
-// refuseSpec fails the transaction if only the write path may write the spec of r.
-func (x *Txn) refuseSpec(r Record) *Txn {
-	if k := kindOfRecord(r); k != nil && schema.Kind(k.name()) != nil {
-		x.err = cmp.Or(x.err, fmt.Errorf("catalog: only the write path may write the spec of a %s", k.name()))
+// TxnOn starts a transaction that is planned from st. Its Put and Touch accept resources whose specs are as in st.
+func (s *Store) TxnOn(st *State) *Txn { return &Txn{store: s, base: st} }
+
+// checkSpec fails the transaction if writing r might change a spec that only the write path may change.
+func (x *Txn) checkSpec(r Record) *Txn {
+	k := kindOfRecord(r)
+	if k == nil || schema.Kind(k.name()) == nil {
+		return x
 	}
+	if x.base != nil {
+		if old := k.find(x.base, r); old.ProtoReflect().IsValid() && proto.Equal(schema.Spec(old), schema.Spec(r)) {
+			return x
+		}
+	}
+	x.err = cmp.Or(x.err, fmt.Errorf("catalog: only the write path may write the spec of a %s", k.name()))
 	return x
 }

@@ -6,20 +6,36 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-func TestOrdinaryWritesRefuseResources(t *testing.T) {
+func TestOrdinaryWritesCannotChangeSpecs(t *testing.T) {
 	s, _ := newStore(t)
-	for _, kind := range schema.Kinds() {
-		r := schema.Fill(catalog.NewRecord(kind), &argonv1.Meta{Name: "a", Revision: 1}, schema.Spec(schema.New(kind)))
-		for _, txn := range []*catalog.Txn{s.Txn().Create(r), s.Txn().Put(r)} {
-			if err := txn.Commit(t.Context()); err == nil || !strings.Contains(err.Error(), "only the write path") {
-				t.Errorf("%s: got %v", kind, err)
-			}
+	pool := &catalogv1.DevicePool{Meta: &argonv1.Meta{Name: "a"}, Spec: &argonv1.DevicePoolSpec{}}
+	creation := s.Txn().CreateUnchecked(pool)
+	st, _ := creation.Preview(catalog.NewState())
+	var err error
+	if pool.Meta.Revision, err = creation.CommitRevision(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	changed := proto.CloneOf(pool)
+	changed.Spec.Description = "changed"
+	for name, txn := range map[string]*catalog.Txn{
+		"create":          s.TxnOn(st).Create(&catalogv1.DevicePool{Meta: &argonv1.Meta{Name: "b"}}),
+		"put":             s.TxnOn(st).Put(changed),
+		"touch":           s.TxnOn(st).Touch(changed),
+		"without a state": s.Txn().Put(changed),
+	} {
+		if err := txn.Commit(t.Context()); err == nil || !strings.Contains(err.Error(), "only the write path") {
+			t.Errorf("%s: got %v", name, err)
 		}
+	}
+	if err := s.TxnOn(st).Put(pool).Commit(t.Context()); err != nil {
+		t.Errorf("unchanged spec: %v", err)
 	}
 }
 

@@ -35,14 +35,14 @@ type State struct {
 	Usage        Records[*argonv1.Usage]
 	Projects     Records[*argonv1.Project]
 	Users        Records[*argonv1.User]
-	Groups       Records[*argonv1.Group]
+	Groups       Records[*catalogv1.Group]
 	Credentials  Records[*argonv1.Credential]
 	Tasks        Records[*argonv1.Task]
 	Notifiers    Records[*argonv1.Notifier]
 	DevicePools  Records[*catalogv1.DevicePool]
 
 	BackupTargets  Records[*argonv1.BackupTarget]
-	BackupPolicies Records[*argonv1.BackupPolicy]
+	BackupPolicies Records[*catalogv1.BackupPolicy]
 	BackupJobs     Records[*argonv1.BackupJob]
 
 	// Clients holds the certificates of remote administrators, by serial number.

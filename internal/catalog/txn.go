@@ -28,6 +28,7 @@ import (
 // for 1,000 records.
 type Txn struct {
 	store   *Store
+	base    *State // See TxnOn.
 	changes []change
 	err     error
 	onWrite func(r Record, created bool)
@@ -36,8 +37,8 @@ type Txn struct {
 // Txn starts a transaction.
 func (s *Store) Txn() *Txn { return &Txn{store: s} }
 
-// Create adds the creation of a record; see Table.Create. Like Put, it refuses the kinds in schema.Kinds.
-func (x *Txn) Create(r Record) *Txn { return x.refuseSpec(r).add(r, creating) }
+// Create adds the creation of a record; see Table.Create. It refuses the kinds in schema.Kinds.
+func (x *Txn) Create(r Record) *Txn { return x.checkSpec(r).add(r, creating) }
 
 // OnWrite makes Create and Put pass each record to prepare first, which may modify the record.
 func (x *Txn) OnWrite(prepare func(r Record, created bool)) *Txn {
@@ -66,8 +67,8 @@ func (x *Txn) Preview(st *State) (next *State, writes []Write) {
 	return next, writes
 }
 
-// Put adds the update of a record; see Table.Put.
-func (x *Txn) Put(r Record) *Txn { return x.refuseSpec(r).add(r, putting) }
+// Put adds the update of a record; see Table.Put. It cannot change the spec of a kind in schema.Kinds.
+func (x *Txn) Put(r Record) *Txn { return x.checkSpec(r).add(r, putting) }
 
 // Touch adds a write of r with its content unchanged. It does nothing if the transaction already
 // changes that record.
@@ -75,7 +76,7 @@ func (x *Txn) Touch(r Record) *Txn {
 	if c, err := changeOf(r, putting); err == nil && x.covers(c.key) {
 		return x
 	}
-	return x.add(r, putting)
+	return x.Put(r)
 }
 
 // Require makes the transaction fail if r has changed since it was read. Unlike Touch, it writes nothing, so

@@ -54,7 +54,7 @@ func QuorumError(ctx context.Context, err error) error {
 
 // prepare builds a transaction, and checks that the caller may commit it.
 func (env *Env) prepare(ctx context.Context, st *catalog.State, plan func(*catalog.State, *catalog.Txn) error) (*catalog.Txn, error) {
-	admin, txn := IsClusterAdmin(ctx, st), env.Store.Txn()
+	admin, txn := IsClusterAdmin(ctx, st), env.Store.TxnOn(st)
 	txn.OnWrite(func(r catalog.Record, created bool) {
 		if created && !admin {
 			restrict(r)
@@ -67,8 +67,8 @@ func (env *Env) prepare(ctx context.Context, st *catalog.State, plan func(*catal
 	return txn, admit(st, txn, admin)
 }
 
-// DryRun is like Update, but commits nothing. It returns the state that the transaction would produce.
-func (env *Env) DryRun(ctx context.Context, st *catalog.State, plan func(*catalog.State, *catalog.Txn) error) (*catalog.State, error) {
+// Preview is like Update, but commits nothing. It returns the state that the transaction would produce.
+func (env *Env) Preview(ctx context.Context, st *catalog.State, plan func(*catalog.State, *catalog.Txn) error) (*catalog.State, error) {
 	txn, err := env.prepare(ctx, st, plan)
 	if err != nil {
 		return nil, err

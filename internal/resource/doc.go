@@ -3,6 +3,8 @@
 // pagination and the stream interfaces. The operations themselves are in subpackages, one for each
 // kind of resource.
 //
+// Package standard implements the methods that are the same for all kinds.
+//
 // An operation takes a context and a request message. It validates the request, commits a catalog
 // transaction, waits for the change to take effect if necessary, and returns a response or an
 // error. An operation never starts or places workloads. The agents and the controller do that in

@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -11,6 +12,19 @@ import (
 // MaxLabels limits the number of labels per record. It is generous, but small enough for every
 // server to keep all labels in memory.
 const MaxLabels = 32
+
+// CheckLabels validates the labels of a record or of a selector.
+func CheckLabels(labels map[string]string) error {
+	for k, v := range labels {
+		if k == "" || len(k)+len(v) > 1024 || strings.ContainsAny(k, "=,\n") {
+			return fmt.Errorf("invalid label %.20q (want KEY=VALUE, at most 1024 bytes)", k)
+		}
+	}
+	if n := len(labels); n > MaxLabels {
+		return fmt.Errorf("too many labels: %d (limit %d)", n, MaxLabels)
+	}
+	return nil
+}
 
 // SetLabels updates a record's labels. It first deletes the keys listed in the "remove" argument,
 // and then adds the labels in the "set" argument. An added label no longer counts as inherited from
@@ -26,14 +40,9 @@ func SetLabels(kind string, meta *argonv1.Meta, set map[string]string, remove []
 	for _, k := range remove {
 		delete(labels, k)
 	}
-	for k, v := range set {
-		if k == "" || len(k)+len(v) > 1024 || strings.ContainsAny(k, "=,\n") {
-			return Invalidf("%s: invalid label %.20q (want KEY=VALUE, at most 1024 bytes)", is, k)
-		}
-		labels[k] = v
-	}
-	if n := len(labels); n > MaxLabels {
-		return Invalidf("%s: too many labels: %d (limit %d)", is, n, MaxLabels)
+	maps.Copy(labels, set)
+	if err := CheckLabels(labels); err != nil {
+		return Invalidf("%s: %w", is, err)
 	}
 	meta.Labels = labels
 	meta.InheritedLabels = slices.DeleteFunc(slices.Clone(meta.GetInheritedLabels()), func(k string) bool {

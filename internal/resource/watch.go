@@ -7,18 +7,31 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 )
 
 // This file implements watches, which send the state of an object to the caller whenever it
 // changes.
 
 const (
+	// MaxWatches is the number of watches of whole kinds that one user can have open on one server.
+	MaxWatches = 16
 	// watchThrottle is the minimum interval between two evaluations of a watch.
 	watchThrottle = 50 * time.Millisecond
 	// quorumCheckInterval is how long a watch waits without changes before it checks that there is
 	// still a quorum.
 	quorumCheckInterval = 5 * time.Second
 )
+
+// BeginWatch counts a watch toward the caller's limit until end is called.
+func (env *Env) BeginWatch(ctx context.Context, open *peerlimit.Counter) (end func(), err error) {
+	user := CallerName(env.View.State(), env.EntryServer(ctx), CallerFrom(ctx))
+	if !open.Acquire(user, 1, MaxWatches) {
+		const advice = "close some console tabs or other clients"
+		return nil, Errorf(ReasonTooMany, "%s already has %d open watch streams: %s", user, MaxWatches, advice)
+	}
+	return func() { open.Release(user, 1) }, nil
+}
 
 // Watch calls the show callback to build a response, sends the response, and sends a new one
 // whenever the result changes. It returns any error from either callback.

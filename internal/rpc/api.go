@@ -48,7 +48,7 @@ type API struct {
 	followers peerlimit.Counter
 	// recorder writes the tasks that start on this server.
 	recorder *tasks.Recorder
-	// watchers counts the WatchCluster streams of each user.
+	// watchers counts the WatchCluster and WatchResources streams of each user.
 	watchers peerlimit.Counter
 	// fileRequests counts the requests that read files from backups.
 	fileRequests peerlimit.Counter

@@ -180,8 +180,10 @@ func accessSettings(request any) proto.Message {
 	switch req := request.(type) {
 	case interface{ GetSpec() *argonv1.UserSpec }:
 		return req.GetSpec()
-	case interface{ GetSpec() *argonv1.GroupSpec }:
-		return req.GetSpec()
+	case interface{ GetResource() *argonv1.Resource }:
+		if group := req.GetResource().GetGroup(); group != nil {
+			return group.GetSpec()
+		}
 	case interface{ GetSpec() *argonv1.ProjectSpec }:
 		return req.GetSpec()
 	}

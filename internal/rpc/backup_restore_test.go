@@ -13,13 +13,13 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/controller/backupjob"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 )
 
 // backupSite runs real backup jobs on volumes without data, for an editor in the project shop.
@@ -222,12 +222,12 @@ func TestRestoreKeepsIsolation(t *testing.T) {
 
 func TestBackupsFollowIdentity(t *testing.T) {
 	w := newBackupSite(t)
-	const policy = `{"name": "p", "spec": {"schedule": "@yearly", "keep": {"last": 1}}}`
+	const policy = `{"schedule": "@yearly", "keep": {"last": 1}}`
 	backUp := func(volume string) (id string) {
 		w.run(w.root, "RunBackupPolicy", `{"name": "p"}`)
 		return w.shop.ok("GetBackup", `{"name": "volume/%s"}`, volume).get("id")
 	}
-	w.root.ok("CreateBackupPolicy", policy)
+	w.root.create("backup-policy", "p", policy)
 	w.addVolume("data")
 	ofRemoved := backUp("data")
 	w.drop("data")
@@ -240,8 +240,8 @@ func TestBackupsFollowIdentity(t *testing.T) {
 	ofRemovedPolicy := backUp("renamed")
 	w.shop.fails("not_found", "GetBackup", `{"name": %q}`, beforeRename)
 
-	w.root.ok("RemoveBackupPolicy", `{"name": "p"}`)
-	w.root.ok("CreateBackupPolicy", policy)
+	w.root.ok("DeleteResource", `{"kind": "backup-policy", "name": "p"}`)
+	w.root.create("backup-policy", "p", policy)
 	backUp("renamed")
 	w.shop.ok("GetBackup", `{"name": %q}`, ofRemovedPolicy)
 }
@@ -306,7 +306,7 @@ func TestCheckpointKeepsAntiSpoofing(t *testing.T) {
 const inDefaultNetwork = `"networks": [{"networkId": "default"}]`
 
 func (w backupSite) runPolicy() {
-	w.root.ok("CreateBackupPolicy", `{"name": "p", "spec": {"schedule": "@yearly"}}`)
+	w.root.create("backup-policy", "p", `{"schedule": "@yearly"}`)
 	w.run(w.root, "RunBackupPolicy", `{"name": "p"}`)
 }
 
@@ -371,11 +371,11 @@ func TestRestoreFailsWithoutItsDenyRule(t *testing.T) {
 
 func TestBackupOfAReplacedPolicyFails(t *testing.T) {
 	w := newBackupSite(t)
-	const policy = `{"name": "p", "spec": {"schedule": "@yearly"}}`
-	w.root.ok("CreateBackupPolicy", policy)
+	const policy = `{"schedule": "@yearly"}`
+	w.root.create("backup-policy", "p", policy)
 	w.root.ok("RunBackupPolicy", `{"name": "p"}`)
-	w.root.ok("RemoveBackupPolicy", `{"name": "p"}`)
-	w.root.ok("CreateBackupPolicy", policy)
+	w.root.ok("DeleteResource", `{"kind": "backup-policy", "name": "p"}`)
+	w.root.create("backup-policy", "p", policy)
 	w.runJobs("does not exist")
 }
 
@@ -483,7 +483,7 @@ func TestRestoreInPlaceSparesOtherVolumes(t *testing.T) {
 func TestLastBackupOfARemovedDiskStays(t *testing.T) {
 	w := newBackupSite(t)
 	shop := w.root.in("shop")
-	w.root.ok("CreateBackupPolicy", `{"name": "p", "spec": {"schedule": "@yearly", "keep": {"last": 1}}}`)
+	w.root.create("backup-policy", "p", `{"schedule": "@yearly", "keep": {"last": 1}}`)
 	w.addMachine(shop, inDefaultNetwork)
 	var ids []string
 	for range 2 {

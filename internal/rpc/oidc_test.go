@@ -77,10 +77,10 @@ func TestOIDC(t *testing.T) {
 	}
 
 	// Neither a local user's name nor a local group's name confers rights.
-	w.root.ok("CreateGroup", `{"name": "staff", "spec": {"roles": [{"role": 1, "project": "shop"}]}}`)
+	w.root.create("group", "staff", `{"roles": [{"role": 1, "project": "shop"}]}`)
 	user := w.bearer(w.anonymous().ok("Login", "%s", grant(`"preferred_username": "alice", "groups": ["staff"]`)).get("token")).in("shop")
 	user.fails("has no role", "ListMachines", "{}")
-	w.root.ok("SetGroup", `{"name": "staff", "spec": {"oidcGroups": ["staff"]}}`)
+	w.root.ok("UpdateResource", "{%s}", resourceField("group", `"name": "staff"`, `{"oidcGroups": ["staff"]}`))
 	user.ok("ListMachines", "{}")
 	user.fails("identity provider", "SetPassword", `{"password": "a long password"}`)
 	w.anonymous().ok("Login", "%s", grant(`"groups": []`))

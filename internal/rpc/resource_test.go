@@ -28,6 +28,26 @@ type kindSample struct {
 }
 
 var kindSamples = map[string]kindSample{
+	"backup-policy": {
+		first:  `{"target": "nas", "schedule": "@yearly", "projects": ["shop"]}`,
+		second: `{"target": "nas", "schedule": "@daily", "keep": {"last": 3}}`,
+		invalid: map[string]string{
+			`{"schedule": "often"}`:                       "often",
+			`{"schedule": "@daily", "target": "none"}`:    `"none" does not exist`,
+			`{"schedule": "@daily", "projects": [""]}`:    `"" does not exist`,
+			`{"schedule": "@daily", "bytesPerSecond": 1}`: "too low",
+		},
+	},
+	"group": {
+		first:  `{"roles": [{"role": 1, "project": "shop"}]}`,
+		second: `{"oidcGroups": ["staff"]}`,
+		invalid: map[string]string{
+			`{"oidcGroups": [""]}`:                        "oidc_groups[0]",
+			`{"description": "a\nb"}`:                     "description",
+			`{"roles": [{"role": 1}]}`:                    "either to one project",
+			`{"roles": [{"role": 1, "project": "none"}]}`: `"none" does not exist`,
+		},
+	},
 	"device-pool": {
 		first:  `{"pciIds": ["10de:2204"], "projects": ["shop"]}`,
 		second: `{"usbIds": ["0529:0001"], "description": "dongles"}`,
@@ -84,8 +104,14 @@ func (k kindTest) expect(spec string, generation int64) {
 	}
 }
 
+// addTargetRecord adds the backup target "nas" without a repository.
+func (w *tenants) addTargetRecord() {
+	w.must(w.store.Txn().Create(&argonv1.BackupTarget{Meta: &argonv1.Meta{Name: "nas"}}).Commit(w.t.Context()))
+}
+
 func TestStandardMethods(t *testing.T) {
 	w := newTenants(t)
+	w.addTargetRecord()
 	for _, kind := range schema.Kinds() {
 		for name, test := range map[string]func(kindTest){
 			"update": kindTest.update, "rules": kindTest.rules, "dry run": kindTest.dryRun, "retry": kindTest.retry,
@@ -107,6 +133,7 @@ func TestStandardMethods(t *testing.T) {
 func (k kindTest) update() {
 	revision := `"revision": ` + k.create(k.kind, "a", k.first).get("revision")
 	k.expect(k.first, 1)
+	k.ok("UpdateResource", "{%s}", k.write(k.first)) // An update without an effect keeps the revision valid.
 	k.ok("UpdateResource", `{%s, "updateMask": "spec"}`, k.write(k.second, revision))
 	k.fails("was changed since", "UpdateResource", `{%s, "updateMask": "spec"}`, k.write(k.first, revision))
 	k.fails("was changed since", "DeleteResource", "{%s, %s}", k.named(), revision)
@@ -161,6 +188,7 @@ func (k kindTest) retry() {
 		k.ok("UpdateResource", `{%s, "updateMask": "spec"}`, k.write(k.first))
 		k.expect(k.first, 3)
 	}
+	k.ok("CreateResource", `{"validateOnly": true, %s`, create[1:])
 	k.fails("already used", "UpdateResource", "%s", create)
 	k.ok("DeleteResource", "%s", remove)
 	k.fails("was then removed", "CreateResource", "%s", create)
@@ -221,7 +249,23 @@ func TestReferencesDecideDeletion(t *testing.T) {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{Meta: meta, Spec: spec}))
 	}
 	w.root.fails("used by machines web, shop/web", "DeleteResource", gpu)
+	deletion := strings.Replace(manifest("{kind: device-pool, name: gpu}"), "{", `{"delete": true, `, 1)
+	if plan := w.root.in("lab").ok("PlanApply", "%s", deletion); !plan.has("another project uses it") {
+		t.Errorf("plan: %s", plan)
+	}
+	w.addTargetRecord()
+	w.root.create("backup-policy", "p", `{"schedule": "@yearly", "projects": ["lab"]}`)
+	w.root.fails("used by backup policy p", "RemoveBackupTarget", `{"name": "nas"}`)
+	w.root.create("group", "g", `{"roles": [{"role": 1, "project": "lab"}, {"role": 1, "cluster": true}]}`)
 	w.root.ok("RemoveProject", `{"name": "lab"}`)
+	if g := w.root.ok("GetResource", `{"kind": "group", "name": "g"}`); g.has(`"lab"`) || !g.has(`"cluster"`) {
+		t.Errorf("after the removal of a project: %s", g)
+	}
+	// An empty list would select all projects.
+	pause := resourceField("backup-policy", `"name": "p"`, `{"paused": true}`)
+	if p := w.root.ok("UpdateResource", "{%s}", pause); !p.has(`"lab"`) {
+		t.Errorf("after the removal of a project: %s", p)
+	}
 	if pool := w.root.ok("GetResource", gpu); pool.has(`"lab"`) || !pool.has(`"shop"`) || pool.get("generation") != "2" {
 		t.Errorf("after the removal of a project: %s", pool)
 	}

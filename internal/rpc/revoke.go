@@ -9,8 +9,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -80,8 +80,13 @@ func revocable(ctx context.Context, env *resource.Env, path string) func(*catalo
 // changesAccess reports whether an RPC can revoke the caller's own access. Such a call still gets
 // its response.
 func changesAccess(procedure string) bool {
+	switch procedure {
+	case argonv1connect.ClusterServiceRevokeClientProcedure,
+		argonv1connect.ResourceServiceUpdateResourceProcedure, argonv1connect.ResourceServiceDeleteResourceProcedure:
+		return true
+	}
 	service := path.Base(path.Dir(procedure))
-	return service == argonv1connect.AuthServiceName || service == argonv1connect.AccessServiceName || procedure == argonv1connect.ClusterServiceRevokeClientProcedure
+	return service == argonv1connect.AuthServiceName || service == argonv1connect.AccessServiceName
 }
 
 // filterHolds reports whether a handler that filters its responses by the caller's earlier rights

@@ -128,10 +128,11 @@ func TestLastAdminStays(t *testing.T) {
 	alice.fails(last, "SetUser", `{"name": "alice", "spec": {"disabled": true}}`)
 	alice.fails(last, "RevokeRole", `{"user": "alice", "binding": %s}`, binding)
 	alice.fails(last, "GrantRole", `{"user": "alice", "binding": {"role": 1, "cluster": true}}`)
-	alice.ok("CreateGroup", `{"name": "admins", "spec": {"roles": [%s]}}`, binding)
+	alice.create("group", "admins", `{"roles": [`+binding+`]}`)
 	alice.ok("CreateUser", `{"name": "bob", "spec": {"groups": ["admins"]}}`)
 	alice.ok("RemoveUser", `{"name": "alice"}`)
-	w.root.fails(last, "RemoveGroup", `{"name": "admins"}`)
+	w.root.fails(last, "DeleteResource", `{"kind": "group", "name": "admins"}`)
+	w.root.fails(last, "UpdateResource", `{%s, "updateMask": "spec.roles"}`, resourceField("group", `"name": "admins"`, "{}"))
 }
 
 func TestRevocationEndsStreams(t *testing.T) {
@@ -166,7 +167,10 @@ func (w *tenants) addRunningMachine(project string) {
 
 func TestAuditNamesPrivilegeChanges(t *testing.T) {
 	w := newTenants(t)
-	w.root.ok("CreateGroup", `{"name": "wheel"}`)
+	w.root.create("group", "wheel", `{"oidcGroups": ["staff"]}`)
+	if res := w.root.ok("ListEvents", `{"kind": "audit", "name": "wheel"}`); !res.has("staff") {
+		t.Errorf("audit log: %s", res)
+	}
 	w.root.ok("CreateUser", `{"name": "eve", "password": "a long password", "spec": {"groups": ["wheel"]}}`)
 	w.root.ok("SetUser", `{"name": "eve", "updateMask": "disabled"}`)
 	res := w.root.ok("ListEvents", `{"kind": "audit", "name": "eve"}`)

@@ -119,7 +119,7 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 		apply.NewService(env, a.freezer, a.callOnBehalf), a.compose,
 	}, with))
 	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{
-		standard.Service{Env: env, Kinds: kinds.All()},
+		standard.Service{Env: env, Kinds: kinds.All(), Watches: &a.watchers},
 	}, with))
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{secrets.Service{Env: env}}, with))
 	mux.Handle(argonv1connect.NewServerServiceHandler(serverHandler{

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/resource/watch"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func (w taskFixture) watchCluster() *connect.ServerStreamForClient[argonv1.WatchClusterResponse] {
@@ -54,7 +54,7 @@ func TestWatchClusterSurvivesQuorumLoss(t *testing.T) {
 
 func TestWatchClusterLimitsStreams(t *testing.T) {
 	w := newTaskFixture(t)
-	for range watch.MaxStreams {
+	for range resource.MaxWatches {
 		if stream := w.watchCluster(); !stream.Receive() {
 			t.Fatal(stream.Err())
 		}

@@ -11,12 +11,12 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-// Daemons built from this commit and from the previous commit run in one cluster. While the test
+// Daemons built from this commit and from rollingUpgradeFrom run in one cluster. While the test
 // upgrades and downgrades the daemons, a machine keeps writing and fails over between servers with
 // different versions.
 func TestMixedVersionCluster(t *testing.T) {
 	t.Parallel()
-	before, now := previousBinary(t), harness.Binary(t)
+	before, now := binaryAt(t, rollingUpgradeFrom), harness.Binary(t)
 	path := filepath.Join(t.TempDir(), "argon")
 	install(t, before, path)
 	c := harness.Up(t, devcluster.Options{Servers: 3, Binary: path})
@@ -43,25 +43,74 @@ func TestMixedVersionCluster(t *testing.T) {
 	awaitSingleGuest(c)
 }
 
-// previousBinary builds argon from the previous commit.
-func previousBinary(t *testing.T) string {
+// The commits from which upgrades must work.
+const (
+	// rollingUpgradeFrom can share a cluster with this version.
+	rollingUpgradeFrom = "03b08ec5"
+	// carryOverFrom wrote the oldest catalogs and backups that this version reads.
+	carryOverFrom = "7ab58a18"
+)
+
+// TestOldDataCarriesOver upgrades all daemons of an old cluster, and recovers that cluster's backup into a new one.
+func TestOldDataCarriesOver(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "argon")
+	install(t, binaryAt(t, carryOverFrom), path)
+	c := newBackupCluster(t, devcluster.Options{Servers: 3, Binary: path})
+	startCounter(t, c.Cluster, "2")
+	c.do("project create shop")
+	c.do("device-pool create gpu --pci 10de:2204 --grant shop")
+	c.do("group create staff --oidc-group engineering")
+	c.do("role grant editor --group staff --project shop")
+	c.do("backup policy create nightly --schedule @yearly --keep-daily 7")
+	c.do("backup policy run nightly")
+	export := func(c *backupCluster) string { return c.do("get device-pool -o yaml") + c.do("get group -o yaml") }
+	before := export(c)
+	check := func(c *backupCluster) {
+		if after := export(c); after != before {
+			t.Errorf("got\n%s\nwant\n%s", after, before)
+		}
+		c.contains(c.do("backup policy set nightly --keep-weekly 4"), "daily=7,weekly=4")
+		c.Running(c.s, machine)
+		w := c.Watch(port, c.s)
+		awaitCount(c.Cluster, w, 5)
+		w.Stop()
+		c.do("cluster check")
+	}
+
+	install(t, harness.Binary(t), path)
+	for _, s := range c.Servers() {
+		replaceDaemon(c.Cluster, s, (*devcluster.Server).Reload)
+	}
+	check(c)
+	for _, s := range c.Servers() {
+		must(t, s.Kill(t.Context()))
+	}
+
+	c = c.another(devcluster.Options{Servers: 3})
+	c.do("backup recover")
+	check(c)
+}
+
+// binaryAt builds argon from a commit.
+func binaryAt(t *testing.T, commit string) string {
 	t.Helper()
 	root, dir := harness.Root(t), t.TempDir()
 	archive := filepath.Join(dir, "tree.tar")
-	git := exec.Command("git", "archive", "--output", archive, "HEAD~1")
+	git := exec.Command("git", "archive", "--output", archive, commit)
 	git.Dir = root
 	if out, err := git.CombinedOutput(); err != nil {
-		t.Skipf("requires the previous commit: %v: %s", err, out)
+		t.Skipf("requires commit %s: %v: %s", commit, err, out)
 	}
 	tree, binary := filepath.Join(dir, "tree"), filepath.Join(dir, "argon-before")
 	must(t, os.Mkdir(tree, 0o755))
 	if out, err := exec.Command("tar", "-xf", archive, "-C", tree).CombinedOutput(); err != nil {
-		t.Fatalf("unpack previous commit: %v: %s", err, out)
+		t.Fatalf("unpack commit %s: %v: %s", commit, err, out)
 	}
 	build := harness.Build(binary)
 	build.Dir = tree
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build previous commit: %v: %s", err, out)
+		t.Fatalf("build commit %s: %v: %s", commit, err, out)
 	}
 	return binary
 }

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -125,6 +126,8 @@ func nameOf(m protoreflect.Message) string {
 	switch r := m.Interface().(type) {
 	case record.Named:
 		return r.GetMeta().GetName()
+	case *argonv1.Resource:
+		return schema.Unwrap(r).GetMeta().GetName()
 	case *argonv1.Backup:
 		return r.GetId()
 	}

@@ -14,6 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/backup/repo"
@@ -166,16 +168,23 @@ func (t *Tester) run(ctx context.Context, number int, step Step) error {
 	return checkOutcome(ctx, step, err)
 }
 
-var objectPattern = regexp.MustCompile(`@[A-Z]\w+`)
+var objectPattern = regexp.MustCompile(`@([A-Z]\w+|:[a-z-]+)`)
+
+func listRequest(kinds string) proto.Message {
+	if kind, ok := strings.CutPrefix(kinds, ":"); ok {
+		return &argonv1.ListResourcesRequest{Kind: kind}
+	}
+	return newMessage(methods()["List"+kinds].Input()).Interface()
+}
 
 // resolve replaces each "@Kinds" with the name of an existing object, or with a name that an object
 // may be about to get. It uses rendezvous hashing, so that the choice rarely changes while a sequence
 // is being shrunk.
 func (s session) resolve(ctx context.Context, rng *rand.Rand, text string) string {
 	return objectPattern.ReplaceAllStringFunc(text, func(kinds string) string {
-		rpc, salt := "List"+kinds[1:], rng.Uint64()
+		salt := rng.Uint64()
 		names := []string{"a", "b", "c", "d"}
-		res, err := s.call(ctx, rpc, newMessage(methods()[rpc].Input()).Interface())
+		res, err := call[proto.Message](ctx, s, listRequest(kinds[1:]))
 		if err == nil && salt%16 > 0 && len(namesIn(res)) > 0 {
 			names = namesIn(res)
 		}

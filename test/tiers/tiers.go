@@ -58,7 +58,7 @@ var Long = []string{
 	"TestRedundantNetworks",
 	// These slow tests would take CI past its time limit.
 	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
-	"TestBridgeOnHostNIC", "TestCheckpoints", "TestExamples", "TestSingleServerShutdown",
+	"TestBridgeOnHostNIC", "TestCheckpoints", "TestExamples", "TestSingleServerShutdown", "TestOldDataCarriesOver",
 	"TestBackupFaults", "TestBackupFiles", "TestCompose", "TestFloatingIP", "TestMachineRun", "TestParavirtualDevices",
 	// These tests wait for several sampling or notification intervals.
 	"TestUsageHistory", "TestNotifications",

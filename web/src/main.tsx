@@ -5,7 +5,7 @@ import { startRouter } from "@/lib/router";
 import { LoginForm, LoginPage } from "@/pages/login";
 import { Shell } from "@/shell";
 import { ActionDialog } from "@/ui/actions";
-import { Dialog } from "@/ui/layout";
+import { Dialog } from "@/ui/dialog";
 import { Toasts } from "@/ui/toast";
 import "./styles/base.css";
 import "./styles/layout.css";

@@ -9,6 +9,7 @@
 package argonv1
 
 import (
+	_ "buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
@@ -635,10 +636,12 @@ func (x *OidcIdentity) GetGroups() []string {
 	return nil
 }
 
+// Group gives its roles to its members. Deleting a group ends the memberships.
 type Group struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	Spec          *GroupSpec             `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Status        *GroupStatus           `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -687,9 +690,62 @@ func (x *Group) GetSpec() *GroupSpec {
 	return nil
 }
 
+func (x *Group) GetStatus() *GroupStatus {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+type GroupStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The names of the users in the group, including those that the identity provider puts there.
+	Members       []string `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupStatus) Reset() {
+	*x = GroupStatus{}
+	mi := &file_argon_v1_access_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupStatus) ProtoMessage() {}
+
+func (x *GroupStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_access_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupStatus.ProtoReflect.Descriptor instead.
+func (*GroupStatus) Descriptor() ([]byte, []int) {
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *GroupStatus) GetMembers() []string {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
 type GroupSpec struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Description string                 `protobuf:"bytes,1,opt,name=description,proto3" json:"description,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One line of text.
+	Description string `protobuf:"bytes,1,opt,name=description,proto3" json:"description,omitempty"`
 	// The identity provider's groups whose members belong to this group.
 	OidcGroups    []string       `protobuf:"bytes,2,rep,name=oidc_groups,json=oidcGroups,proto3" json:"oidc_groups,omitempty"`
 	Roles         []*RoleBinding `protobuf:"bytes,3,rep,name=roles,proto3" json:"roles,omitempty"`
@@ -699,7 +755,7 @@ type GroupSpec struct {
 
 func (x *GroupSpec) Reset() {
 	*x = GroupSpec{}
-	mi := &file_argon_v1_access_proto_msgTypes[8]
+	mi := &file_argon_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -711,7 +767,7 @@ func (x *GroupSpec) String() string {
 func (*GroupSpec) ProtoMessage() {}
 
 func (x *GroupSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[8]
+	mi := &file_argon_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -724,7 +780,7 @@ func (x *GroupSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSpec.ProtoReflect.Descriptor instead.
 func (*GroupSpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GroupSpec) GetDescription() string {
@@ -772,7 +828,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_argon_v1_access_proto_msgTypes[9]
+	mi := &file_argon_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -784,7 +840,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[9]
+	mi := &file_argon_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -797,7 +853,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Credential) GetMeta() *Meta {
@@ -867,7 +923,7 @@ var File_argon_v1_access_proto protoreflect.FileDescriptor
 
 const file_argon_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/access.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"X\n" +
+	"\x15argon/v1/access.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"X\n" +
 	"\aProject\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProjectSpecR\x04spec\"\xae\x01\n" +
@@ -898,22 +954,27 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\rpassword_hash\x18\x03 \x01(\tB\x03\x80\x01\x01R\fpasswordHash\x12!\n" +
 	"\ftotp_enabled\x18\x04 \x01(\bR\vtotpEnabled\x12\x1b\n" +
 	"\ttotp_step\x18\x05 \x01(\x03R\btotpStep\x12*\n" +
-	"\x04oidc\x18\x06 \x01(\v2\x16.argon.v1.OidcIdentityR\x04oidc\"\x8e\x01\n" +
+	"\x04oidc\x18\x06 \x01(\v2\x16.argon.v1.OidcIdentityR\x04oidc\"\x9d\x01\n" +
 	"\bUserSpec\x12!\n" +
-	"\fdisplay_name\x18\x01 \x01(\tR\vdisplayName\x12\x16\n" +
-	"\x06groups\x18\x02 \x03(\tR\x06groups\x12+\n" +
+	"\fdisplay_name\x18\x01 \x01(\tR\vdisplayName\x12%\n" +
+	"\x06groups\x18\x02 \x03(\tB\r\x9a\xb5\x18\t\n" +
+	"\x05group\x10\x01R\x06groups\x12+\n" +
 	"\x05roles\x18\x03 \x03(\v2\x15.argon.v1.RoleBindingR\x05roles\x12\x1a\n" +
 	"\bdisabled\x18\x04 \x01(\bR\bdisabled\"X\n" +
 	"\fOidcIdentity\x12\x16\n" +
 	"\x06issuer\x18\x01 \x01(\tR\x06issuer\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\tR\asubject\x12\x16\n" +
-	"\x06groups\x18\x03 \x03(\tR\x06groups\"T\n" +
+	"\x06groups\x18\x03 \x03(\tR\x06groups\"\x9c\x01\n" +
 	"\x05Group\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12'\n" +
-	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.GroupSpecR\x04spec\"{\n" +
-	"\tGroupSpec\x12 \n" +
-	"\vdescription\x18\x01 \x01(\tR\vdescription\x12\x1f\n" +
-	"\voidc_groups\x18\x02 \x03(\tR\n" +
+	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.GroupSpecR\x04spec\x12-\n" +
+	"\x06status\x18\x03 \x01(\v2\x15.argon.v1.GroupStatusR\x06status:\x17\x92\xb5\x18\x13\n" +
+	"\x05group\x12\x048\x02@\x04\x1a\x048\x02@\x04\"'\n" +
+	"\vGroupStatus\x12\x18\n" +
+	"\amembers\x18\x01 \x03(\tR\amembers\"\xa0\x01\n" +
+	"\tGroupSpec\x125\n" +
+	"\vdescription\x18\x01 \x01(\tB\x13\xbaH\x10r\x0e(\x80\x022\t^\\P{Cc}*$R\vdescription\x12/\n" +
+	"\voidc_groups\x18\x02 \x03(\tB\x0e\xbaH\v\x92\x01\b\x18\x01\"\x04r\x02\x10\x01R\n" +
 	"oidcGroups\x12+\n" +
 	"\x05roles\x18\x03 \x03(\v2\x15.argon.v1.RoleBindingR\x05roles\"\xf5\x02\n" +
 	"\n" +
@@ -959,7 +1020,7 @@ func file_argon_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_argon_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_argon_v1_access_proto_goTypes = []any{
 	(HostAccess)(0),               // 0: argon.v1.HostAccess
 	(CredentialType)(0),           // 1: argon.v1.CredentialType
@@ -971,34 +1032,36 @@ var file_argon_v1_access_proto_goTypes = []any{
 	(*UserSpec)(nil),              // 7: argon.v1.UserSpec
 	(*OidcIdentity)(nil),          // 8: argon.v1.OidcIdentity
 	(*Group)(nil),                 // 9: argon.v1.Group
-	(*GroupSpec)(nil),             // 10: argon.v1.GroupSpec
-	(*Credential)(nil),            // 11: argon.v1.Credential
-	(*Meta)(nil),                  // 12: argon.v1.Meta
-	(AccessRole)(0),               // 13: argon.v1.AccessRole
-	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
+	(*GroupStatus)(nil),           // 10: argon.v1.GroupStatus
+	(*GroupSpec)(nil),             // 11: argon.v1.GroupSpec
+	(*Credential)(nil),            // 12: argon.v1.Credential
+	(*Meta)(nil),                  // 13: argon.v1.Meta
+	(AccessRole)(0),               // 14: argon.v1.AccessRole
+	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
 }
 var file_argon_v1_access_proto_depIdxs = []int32{
-	12, // 0: argon.v1.Project.meta:type_name -> argon.v1.Meta
+	13, // 0: argon.v1.Project.meta:type_name -> argon.v1.Meta
 	3,  // 1: argon.v1.Project.spec:type_name -> argon.v1.ProjectSpec
 	4,  // 2: argon.v1.ProjectSpec.quota:type_name -> argon.v1.Quota
 	0,  // 3: argon.v1.ProjectSpec.host_access:type_name -> argon.v1.HostAccess
-	13, // 4: argon.v1.RoleBinding.role:type_name -> argon.v1.AccessRole
-	12, // 5: argon.v1.User.meta:type_name -> argon.v1.Meta
+	14, // 4: argon.v1.RoleBinding.role:type_name -> argon.v1.AccessRole
+	13, // 5: argon.v1.User.meta:type_name -> argon.v1.Meta
 	7,  // 6: argon.v1.User.spec:type_name -> argon.v1.UserSpec
 	8,  // 7: argon.v1.User.oidc:type_name -> argon.v1.OidcIdentity
 	5,  // 8: argon.v1.UserSpec.roles:type_name -> argon.v1.RoleBinding
-	12, // 9: argon.v1.Group.meta:type_name -> argon.v1.Meta
-	10, // 10: argon.v1.Group.spec:type_name -> argon.v1.GroupSpec
-	5,  // 11: argon.v1.GroupSpec.roles:type_name -> argon.v1.RoleBinding
-	12, // 12: argon.v1.Credential.meta:type_name -> argon.v1.Meta
-	1,  // 13: argon.v1.Credential.type:type_name -> argon.v1.CredentialType
-	14, // 14: argon.v1.Credential.expires:type_name -> google.protobuf.Timestamp
-	14, // 15: argon.v1.Credential.session_expires:type_name -> google.protobuf.Timestamp
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	13, // 9: argon.v1.Group.meta:type_name -> argon.v1.Meta
+	11, // 10: argon.v1.Group.spec:type_name -> argon.v1.GroupSpec
+	10, // 11: argon.v1.Group.status:type_name -> argon.v1.GroupStatus
+	5,  // 12: argon.v1.GroupSpec.roles:type_name -> argon.v1.RoleBinding
+	13, // 13: argon.v1.Credential.meta:type_name -> argon.v1.Meta
+	1,  // 14: argon.v1.Credential.type:type_name -> argon.v1.CredentialType
+	15, // 15: argon.v1.Credential.expires:type_name -> google.protobuf.Timestamp
+	15, // 16: argon.v1.Credential.session_expires:type_name -> google.protobuf.Timestamp
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_access_proto_init() }
@@ -1016,7 +1079,7 @@ func file_argon_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_access_proto_rawDesc), len(file_argon_v1_access_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

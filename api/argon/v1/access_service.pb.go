@@ -164,58 +164,6 @@ func (x *UserView) GetRoles() []*RoleBinding {
 	return nil
 }
 
-type GroupView struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         *Group                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	Members       []string               `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GroupView) Reset() {
-	*x = GroupView{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GroupView) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GroupView) ProtoMessage() {}
-
-func (x *GroupView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GroupView.ProtoReflect.Descriptor instead.
-func (*GroupView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *GroupView) GetGroup() *Group {
-	if x != nil {
-		return x.Group
-	}
-	return nil
-}
-
-func (x *GroupView) GetMembers() []string {
-	if x != nil {
-		return x.Members
-	}
-	return nil
-}
-
 // RoleView is a role binding with its user or group.
 type RoleView struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -228,7 +176,7 @@ type RoleView struct {
 
 func (x *RoleView) Reset() {
 	*x = RoleView{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[3]
+	mi := &file_argon_v1_access_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -240,7 +188,7 @@ func (x *RoleView) String() string {
 func (*RoleView) ProtoMessage() {}
 
 func (x *RoleView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[3]
+	mi := &file_argon_v1_access_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -253,7 +201,7 @@ func (x *RoleView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleView.ProtoReflect.Descriptor instead.
 func (*RoleView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *RoleView) GetUser() string {
@@ -287,7 +235,7 @@ type CreateProjectRequest struct {
 
 func (x *CreateProjectRequest) Reset() {
 	*x = CreateProjectRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[4]
+	mi := &file_argon_v1_access_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -299,7 +247,7 @@ func (x *CreateProjectRequest) String() string {
 func (*CreateProjectRequest) ProtoMessage() {}
 
 func (x *CreateProjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[4]
+	mi := &file_argon_v1_access_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -312,7 +260,7 @@ func (x *CreateProjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateProjectRequest.ProtoReflect.Descriptor instead.
 func (*CreateProjectRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CreateProjectRequest) GetName() string {
@@ -339,7 +287,7 @@ type CreateProjectResponse struct {
 
 func (x *CreateProjectResponse) Reset() {
 	*x = CreateProjectResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[5]
+	mi := &file_argon_v1_access_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -351,7 +299,7 @@ func (x *CreateProjectResponse) String() string {
 func (*CreateProjectResponse) ProtoMessage() {}
 
 func (x *CreateProjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[5]
+	mi := &file_argon_v1_access_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -364,7 +312,7 @@ func (x *CreateProjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateProjectResponse.ProtoReflect.Descriptor instead.
 func (*CreateProjectResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CreateProjectResponse) GetProject() *ProjectView {
@@ -394,7 +342,7 @@ type ListProjectsRequest struct {
 
 func (x *ListProjectsRequest) Reset() {
 	*x = ListProjectsRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[6]
+	mi := &file_argon_v1_access_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -406,7 +354,7 @@ func (x *ListProjectsRequest) String() string {
 func (*ListProjectsRequest) ProtoMessage() {}
 
 func (x *ListProjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[6]
+	mi := &file_argon_v1_access_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -419,7 +367,7 @@ func (x *ListProjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListProjectsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListProjectsRequest) GetPageSize() uint32 {
@@ -454,7 +402,7 @@ type ListProjectsResponse struct {
 
 func (x *ListProjectsResponse) Reset() {
 	*x = ListProjectsResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[7]
+	mi := &file_argon_v1_access_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -466,7 +414,7 @@ func (x *ListProjectsResponse) String() string {
 func (*ListProjectsResponse) ProtoMessage() {}
 
 func (x *ListProjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[7]
+	mi := &file_argon_v1_access_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -479,7 +427,7 @@ func (x *ListProjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListProjectsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListProjectsResponse) GetProjects() []*ProjectView {
@@ -505,7 +453,7 @@ type GetProjectRequest struct {
 
 func (x *GetProjectRequest) Reset() {
 	*x = GetProjectRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[8]
+	mi := &file_argon_v1_access_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -517,7 +465,7 @@ func (x *GetProjectRequest) String() string {
 func (*GetProjectRequest) ProtoMessage() {}
 
 func (x *GetProjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[8]
+	mi := &file_argon_v1_access_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -530,7 +478,7 @@ func (x *GetProjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProjectRequest.ProtoReflect.Descriptor instead.
 func (*GetProjectRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetProjectRequest) GetName() string {
@@ -549,7 +497,7 @@ type GetProjectResponse struct {
 
 func (x *GetProjectResponse) Reset() {
 	*x = GetProjectResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[9]
+	mi := &file_argon_v1_access_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -561,7 +509,7 @@ func (x *GetProjectResponse) String() string {
 func (*GetProjectResponse) ProtoMessage() {}
 
 func (x *GetProjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[9]
+	mi := &file_argon_v1_access_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -574,7 +522,7 @@ func (x *GetProjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProjectResponse.ProtoReflect.Descriptor instead.
 func (*GetProjectResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetProjectResponse) GetProject() *ProjectView {
@@ -598,7 +546,7 @@ type SetProjectRequest struct {
 
 func (x *SetProjectRequest) Reset() {
 	*x = SetProjectRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[10]
+	mi := &file_argon_v1_access_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -610,7 +558,7 @@ func (x *SetProjectRequest) String() string {
 func (*SetProjectRequest) ProtoMessage() {}
 
 func (x *SetProjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[10]
+	mi := &file_argon_v1_access_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -623,7 +571,7 @@ func (x *SetProjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetProjectRequest.ProtoReflect.Descriptor instead.
 func (*SetProjectRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SetProjectRequest) GetName() string {
@@ -663,7 +611,7 @@ type SetProjectResponse struct {
 
 func (x *SetProjectResponse) Reset() {
 	*x = SetProjectResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[11]
+	mi := &file_argon_v1_access_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -675,7 +623,7 @@ func (x *SetProjectResponse) String() string {
 func (*SetProjectResponse) ProtoMessage() {}
 
 func (x *SetProjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[11]
+	mi := &file_argon_v1_access_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -688,7 +636,7 @@ func (x *SetProjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetProjectResponse.ProtoReflect.Descriptor instead.
 func (*SetProjectResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SetProjectResponse) GetProject() *ProjectView {
@@ -709,7 +657,7 @@ type RemoveProjectRequest struct {
 
 func (x *RemoveProjectRequest) Reset() {
 	*x = RemoveProjectRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[12]
+	mi := &file_argon_v1_access_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -721,7 +669,7 @@ func (x *RemoveProjectRequest) String() string {
 func (*RemoveProjectRequest) ProtoMessage() {}
 
 func (x *RemoveProjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[12]
+	mi := &file_argon_v1_access_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -734,7 +682,7 @@ func (x *RemoveProjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveProjectRequest.ProtoReflect.Descriptor instead.
 func (*RemoveProjectRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RemoveProjectRequest) GetName() string {
@@ -759,7 +707,7 @@ type RemoveProjectResponse struct {
 
 func (x *RemoveProjectResponse) Reset() {
 	*x = RemoveProjectResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[13]
+	mi := &file_argon_v1_access_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -771,7 +719,7 @@ func (x *RemoveProjectResponse) String() string {
 func (*RemoveProjectResponse) ProtoMessage() {}
 
 func (x *RemoveProjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[13]
+	mi := &file_argon_v1_access_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -784,7 +732,7 @@ func (x *RemoveProjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveProjectResponse.ProtoReflect.Descriptor instead.
 func (*RemoveProjectResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{12}
 }
 
 type CreateUserRequest struct {
@@ -799,7 +747,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[14]
+	mi := &file_argon_v1_access_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +759,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[14]
+	mi := &file_argon_v1_access_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +772,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -857,7 +805,7 @@ type CreateUserResponse struct {
 
 func (x *CreateUserResponse) Reset() {
 	*x = CreateUserResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[15]
+	mi := &file_argon_v1_access_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -869,7 +817,7 @@ func (x *CreateUserResponse) String() string {
 func (*CreateUserResponse) ProtoMessage() {}
 
 func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[15]
+	mi := &file_argon_v1_access_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -882,7 +830,7 @@ func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserResponse.ProtoReflect.Descriptor instead.
 func (*CreateUserResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CreateUserResponse) GetUser() *UserView {
@@ -905,7 +853,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[16]
+	mi := &file_argon_v1_access_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -917,7 +865,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[16]
+	mi := &file_argon_v1_access_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -930,7 +878,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListUsersRequest) GetPageSize() uint32 {
@@ -965,7 +913,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[17]
+	mi := &file_argon_v1_access_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -977,7 +925,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[17]
+	mi := &file_argon_v1_access_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -990,7 +938,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListUsersResponse) GetUsers() []*UserView {
@@ -1016,7 +964,7 @@ type GetUserRequest struct {
 
 func (x *GetUserRequest) Reset() {
 	*x = GetUserRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[18]
+	mi := &file_argon_v1_access_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1028,7 +976,7 @@ func (x *GetUserRequest) String() string {
 func (*GetUserRequest) ProtoMessage() {}
 
 func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[18]
+	mi := &file_argon_v1_access_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1041,7 +989,7 @@ func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserRequest.ProtoReflect.Descriptor instead.
 func (*GetUserRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetUserRequest) GetName() string {
@@ -1060,7 +1008,7 @@ type GetUserResponse struct {
 
 func (x *GetUserResponse) Reset() {
 	*x = GetUserResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[19]
+	mi := &file_argon_v1_access_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1072,7 +1020,7 @@ func (x *GetUserResponse) String() string {
 func (*GetUserResponse) ProtoMessage() {}
 
 func (x *GetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[19]
+	mi := &file_argon_v1_access_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1085,7 +1033,7 @@ func (x *GetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserResponse.ProtoReflect.Descriptor instead.
 func (*GetUserResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetUserResponse) GetUser() *UserView {
@@ -1109,7 +1057,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[20]
+	mi := &file_argon_v1_access_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1121,7 +1069,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[20]
+	mi := &file_argon_v1_access_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1134,7 +1082,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -1174,7 +1122,7 @@ type SetUserResponse struct {
 
 func (x *SetUserResponse) Reset() {
 	*x = SetUserResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[21]
+	mi := &file_argon_v1_access_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1134,7 @@ func (x *SetUserResponse) String() string {
 func (*SetUserResponse) ProtoMessage() {}
 
 func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[21]
+	mi := &file_argon_v1_access_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1147,7 @@ func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserResponse.ProtoReflect.Descriptor instead.
 func (*SetUserResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetUserResponse) GetUser() *UserView {
@@ -1220,7 +1168,7 @@ type RemoveUserRequest struct {
 
 func (x *RemoveUserRequest) Reset() {
 	*x = RemoveUserRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[22]
+	mi := &file_argon_v1_access_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1232,7 +1180,7 @@ func (x *RemoveUserRequest) String() string {
 func (*RemoveUserRequest) ProtoMessage() {}
 
 func (x *RemoveUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[22]
+	mi := &file_argon_v1_access_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1245,7 +1193,7 @@ func (x *RemoveUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveUserRequest.ProtoReflect.Descriptor instead.
 func (*RemoveUserRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemoveUserRequest) GetName() string {
@@ -1270,7 +1218,7 @@ type RemoveUserResponse struct {
 
 func (x *RemoveUserResponse) Reset() {
 	*x = RemoveUserResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[23]
+	mi := &file_argon_v1_access_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1282,7 +1230,7 @@ func (x *RemoveUserResponse) String() string {
 func (*RemoveUserResponse) ProtoMessage() {}
 
 func (x *RemoveUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[23]
+	mi := &file_argon_v1_access_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1295,509 +1243,7 @@ func (x *RemoveUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveUserResponse.ProtoReflect.Descriptor instead.
 func (*RemoveUserResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{23}
-}
-
-type CreateGroupRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec          *GroupSpec             `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateGroupRequest) Reset() {
-	*x = CreateGroupRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[24]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateGroupRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateGroupRequest) ProtoMessage() {}
-
-func (x *CreateGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[24]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateGroupRequest.ProtoReflect.Descriptor instead.
-func (*CreateGroupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{24}
-}
-
-func (x *CreateGroupRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateGroupRequest) GetSpec() *GroupSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-type CreateGroupResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         *GroupView             `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateGroupResponse) Reset() {
-	*x = CreateGroupResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateGroupResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateGroupResponse) ProtoMessage() {}
-
-func (x *CreateGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateGroupResponse.ProtoReflect.Descriptor instead.
-func (*CreateGroupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *CreateGroupResponse) GetGroup() *GroupView {
-	if x != nil {
-		return x.Group
-	}
-	return nil
-}
-
-type ListGroupsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The maximum number of items to return. 0 returns all items.
-	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// The next_page_token of the previous page.
-	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	NamePrefix    string `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListGroupsRequest) Reset() {
-	*x = ListGroupsRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[26]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListGroupsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListGroupsRequest) ProtoMessage() {}
-
-func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[26]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
-func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{26}
-}
-
-func (x *ListGroupsRequest) GetPageSize() uint32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-func (x *ListGroupsRequest) GetPageToken() string {
-	if x != nil {
-		return x.PageToken
-	}
-	return ""
-}
-
-func (x *ListGroupsRequest) GetNamePrefix() string {
-	if x != nil {
-		return x.NamePrefix
-	}
-	return ""
-}
-
-type ListGroupsResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Groups []*GroupView           `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListGroupsResponse) Reset() {
-	*x = ListGroupsResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[27]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListGroupsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListGroupsResponse) ProtoMessage() {}
-
-func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[27]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
-func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{27}
-}
-
-func (x *ListGroupsResponse) GetGroups() []*GroupView {
-	if x != nil {
-		return x.Groups
-	}
-	return nil
-}
-
-func (x *ListGroupsResponse) GetNextPageToken() string {
-	if x != nil {
-		return x.NextPageToken
-	}
-	return ""
-}
-
-type GetGroupRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetGroupRequest) Reset() {
-	*x = GetGroupRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[28]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetGroupRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetGroupRequest) ProtoMessage() {}
-
-func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[28]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetGroupRequest.ProtoReflect.Descriptor instead.
-func (*GetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{28}
-}
-
-func (x *GetGroupRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type GetGroupResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         *GroupView             `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetGroupResponse) Reset() {
-	*x = GetGroupResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[29]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetGroupResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetGroupResponse) ProtoMessage() {}
-
-func (x *GetGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[29]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetGroupResponse.ProtoReflect.Descriptor instead.
-func (*GetGroupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{29}
-}
-
-func (x *GetGroupResponse) GetGroup() *GroupView {
-	if x != nil {
-		return x.Group
-	}
-	return nil
-}
-
-type SetGroupRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *GroupSpec             `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The fields of spec to change. If unset, the populated fields are changed.
-	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,3,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
-	// If set, the call fails if a user has changed the record since this revision.
-	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetGroupRequest) Reset() {
-	*x = SetGroupRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[30]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetGroupRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetGroupRequest) ProtoMessage() {}
-
-func (x *SetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[30]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetGroupRequest.ProtoReflect.Descriptor instead.
-func (*SetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{30}
-}
-
-func (x *SetGroupRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetGroupRequest) GetSpec() *GroupSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetGroupRequest) GetUpdateMask() *fieldmaskpb.FieldMask {
-	if x != nil {
-		return x.UpdateMask
-	}
-	return nil
-}
-
-func (x *SetGroupRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type SetGroupResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         *GroupView             `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetGroupResponse) Reset() {
-	*x = SetGroupResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[31]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetGroupResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetGroupResponse) ProtoMessage() {}
-
-func (x *SetGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[31]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetGroupResponse.ProtoReflect.Descriptor instead.
-func (*SetGroupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{31}
-}
-
-func (x *SetGroupResponse) GetGroup() *GroupView {
-	if x != nil {
-		return x.Group
-	}
-	return nil
-}
-
-type RemoveGroupRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// If set, the call fails if a user has changed the record since this revision.
-	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveGroupRequest) Reset() {
-	*x = RemoveGroupRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[32]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveGroupRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveGroupRequest) ProtoMessage() {}
-
-func (x *RemoveGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[32]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveGroupRequest.ProtoReflect.Descriptor instead.
-func (*RemoveGroupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{32}
-}
-
-func (x *RemoveGroupRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveGroupRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type RemoveGroupResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveGroupResponse) Reset() {
-	*x = RemoveGroupResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[33]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveGroupResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveGroupResponse) ProtoMessage() {}
-
-func (x *RemoveGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[33]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveGroupResponse.ProtoReflect.Descriptor instead.
-func (*RemoveGroupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{33}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{22}
 }
 
 type GrantRoleRequest struct {
@@ -1812,7 +1258,7 @@ type GrantRoleRequest struct {
 
 func (x *GrantRoleRequest) Reset() {
 	*x = GrantRoleRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[34]
+	mi := &file_argon_v1_access_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1824,7 +1270,7 @@ func (x *GrantRoleRequest) String() string {
 func (*GrantRoleRequest) ProtoMessage() {}
 
 func (x *GrantRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[34]
+	mi := &file_argon_v1_access_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1837,7 +1283,7 @@ func (x *GrantRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantRoleRequest.ProtoReflect.Descriptor instead.
 func (*GrantRoleRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{34}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GrantRoleRequest) GetUser() string {
@@ -1869,7 +1315,7 @@ type GrantRoleResponse struct {
 
 func (x *GrantRoleResponse) Reset() {
 	*x = GrantRoleResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[35]
+	mi := &file_argon_v1_access_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1881,7 +1327,7 @@ func (x *GrantRoleResponse) String() string {
 func (*GrantRoleResponse) ProtoMessage() {}
 
 func (x *GrantRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[35]
+	mi := &file_argon_v1_access_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1894,7 +1340,7 @@ func (x *GrantRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantRoleResponse.ProtoReflect.Descriptor instead.
 func (*GrantRoleResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{35}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{24}
 }
 
 type RevokeRoleRequest struct {
@@ -1909,7 +1355,7 @@ type RevokeRoleRequest struct {
 
 func (x *RevokeRoleRequest) Reset() {
 	*x = RevokeRoleRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[36]
+	mi := &file_argon_v1_access_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1921,7 +1367,7 @@ func (x *RevokeRoleRequest) String() string {
 func (*RevokeRoleRequest) ProtoMessage() {}
 
 func (x *RevokeRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[36]
+	mi := &file_argon_v1_access_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1934,7 +1380,7 @@ func (x *RevokeRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRoleRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRoleRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{36}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RevokeRoleRequest) GetUser() string {
@@ -1966,7 +1412,7 @@ type RevokeRoleResponse struct {
 
 func (x *RevokeRoleResponse) Reset() {
 	*x = RevokeRoleResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[37]
+	mi := &file_argon_v1_access_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1978,7 +1424,7 @@ func (x *RevokeRoleResponse) String() string {
 func (*RevokeRoleResponse) ProtoMessage() {}
 
 func (x *RevokeRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[37]
+	mi := &file_argon_v1_access_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1991,7 +1437,7 @@ func (x *RevokeRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRoleResponse.ProtoReflect.Descriptor instead.
 func (*RevokeRoleResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{37}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{26}
 }
 
 type ListRolesRequest struct {
@@ -2006,7 +1452,7 @@ type ListRolesRequest struct {
 
 func (x *ListRolesRequest) Reset() {
 	*x = ListRolesRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[38]
+	mi := &file_argon_v1_access_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2018,7 +1464,7 @@ func (x *ListRolesRequest) String() string {
 func (*ListRolesRequest) ProtoMessage() {}
 
 func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[38]
+	mi := &file_argon_v1_access_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2031,7 +1477,7 @@ func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesRequest.ProtoReflect.Descriptor instead.
 func (*ListRolesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{38}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListRolesRequest) GetPageSize() uint32 {
@@ -2059,7 +1505,7 @@ type ListRolesResponse struct {
 
 func (x *ListRolesResponse) Reset() {
 	*x = ListRolesResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[39]
+	mi := &file_argon_v1_access_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2071,7 +1517,7 @@ func (x *ListRolesResponse) String() string {
 func (*ListRolesResponse) ProtoMessage() {}
 
 func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[39]
+	mi := &file_argon_v1_access_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2084,7 +1530,7 @@ func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{39}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListRolesResponse) GetRoles() []*RoleView {
@@ -2112,7 +1558,7 @@ type SetIdentityProviderRequest struct {
 
 func (x *SetIdentityProviderRequest) Reset() {
 	*x = SetIdentityProviderRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[40]
+	mi := &file_argon_v1_access_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2124,7 +1570,7 @@ func (x *SetIdentityProviderRequest) String() string {
 func (*SetIdentityProviderRequest) ProtoMessage() {}
 
 func (x *SetIdentityProviderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[40]
+	mi := &file_argon_v1_access_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2137,7 +1583,7 @@ func (x *SetIdentityProviderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetIdentityProviderRequest.ProtoReflect.Descriptor instead.
 func (*SetIdentityProviderRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{40}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SetIdentityProviderRequest) GetProvider() *IdentityProvider {
@@ -2163,7 +1609,7 @@ type SetIdentityProviderResponse struct {
 
 func (x *SetIdentityProviderResponse) Reset() {
 	*x = SetIdentityProviderResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[41]
+	mi := &file_argon_v1_access_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2175,7 +1621,7 @@ func (x *SetIdentityProviderResponse) String() string {
 func (*SetIdentityProviderResponse) ProtoMessage() {}
 
 func (x *SetIdentityProviderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[41]
+	mi := &file_argon_v1_access_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2188,7 +1634,7 @@ func (x *SetIdentityProviderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetIdentityProviderResponse.ProtoReflect.Descriptor instead.
 func (*SetIdentityProviderResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{41}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetIdentityProviderResponse) GetProvider() *IdentityProvider {
@@ -2206,7 +1652,7 @@ type GetIdentityProviderRequest struct {
 
 func (x *GetIdentityProviderRequest) Reset() {
 	*x = GetIdentityProviderRequest{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[42]
+	mi := &file_argon_v1_access_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2218,7 +1664,7 @@ func (x *GetIdentityProviderRequest) String() string {
 func (*GetIdentityProviderRequest) ProtoMessage() {}
 
 func (x *GetIdentityProviderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[42]
+	mi := &file_argon_v1_access_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2231,7 +1677,7 @@ func (x *GetIdentityProviderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityProviderRequest.ProtoReflect.Descriptor instead.
 func (*GetIdentityProviderRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{42}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{31}
 }
 
 type GetIdentityProviderResponse struct {
@@ -2243,7 +1689,7 @@ type GetIdentityProviderResponse struct {
 
 func (x *GetIdentityProviderResponse) Reset() {
 	*x = GetIdentityProviderResponse{}
-	mi := &file_argon_v1_access_service_proto_msgTypes[43]
+	mi := &file_argon_v1_access_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2255,7 +1701,7 @@ func (x *GetIdentityProviderResponse) String() string {
 func (*GetIdentityProviderResponse) ProtoMessage() {}
 
 func (x *GetIdentityProviderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_service_proto_msgTypes[43]
+	mi := &file_argon_v1_access_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2268,7 +1714,7 @@ func (x *GetIdentityProviderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityProviderResponse.ProtoReflect.Descriptor instead.
 func (*GetIdentityProviderResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{43}
+	return file_argon_v1_access_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetIdentityProviderResponse) GetProvider() *IdentityProvider {
@@ -2292,10 +1738,7 @@ const file_argon_v1_access_service_proto_rawDesc = "" +
 	"\x04user\x18\x01 \x01(\v2\x0e.argon.v1.UserR\x04user\x12!\n" +
 	"\fhas_password\x18\x02 \x01(\bR\vhasPassword\x12\x16\n" +
 	"\x06groups\x18\x03 \x03(\tR\x06groups\x12+\n" +
-	"\x05roles\x18\x04 \x03(\v2\x15.argon.v1.RoleBindingR\x05roles\"L\n" +
-	"\tGroupView\x12%\n" +
-	"\x05group\x18\x01 \x01(\v2\x0f.argon.v1.GroupR\x05group\x12\x18\n" +
-	"\amembers\x18\x02 \x03(\tR\amembers\"e\n" +
+	"\x05roles\x18\x04 \x03(\v2\x15.argon.v1.RoleBindingR\x05roles\"e\n" +
 	"\bRoleView\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12/\n" +
@@ -2361,37 +1804,7 @@ const file_argon_v1_access_service_proto_rawDesc = "" +
 	"\x11RemoveUserRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"\x14\n" +
-	"\x12RemoveUserResponse\"Q\n" +
-	"\x12CreateGroupRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
-	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.GroupSpecR\x04spec\"@\n" +
-	"\x13CreateGroupResponse\x12)\n" +
-	"\x05group\x18\x01 \x01(\v2\x13.argon.v1.GroupViewR\x05group\"p\n" +
-	"\x11ListGroupsRequest\x12\x1b\n" +
-	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
-	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\x12\x1f\n" +
-	"\vname_prefix\x18\x03 \x01(\tR\n" +
-	"namePrefix\"i\n" +
-	"\x12ListGroupsResponse\x12+\n" +
-	"\x06groups\x18\x01 \x03(\v2\x13.argon.v1.GroupViewR\x06groups\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"%\n" +
-	"\x0fGetGroupRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"=\n" +
-	"\x10GetGroupResponse\x12)\n" +
-	"\x05group\x18\x01 \x01(\v2\x13.argon.v1.GroupViewR\x05group\"\xa7\x01\n" +
-	"\x0fSetGroupRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
-	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.GroupSpecR\x04spec\x12;\n" +
-	"\vupdate_mask\x18\x03 \x01(\v2\x1a.google.protobuf.FieldMaskR\n" +
-	"updateMask\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x03R\brevision\"=\n" +
-	"\x10SetGroupResponse\x12)\n" +
-	"\x05group\x18\x01 \x01(\v2\x13.argon.v1.GroupViewR\x05group\"D\n" +
-	"\x12RemoveGroupRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\x15\n" +
-	"\x13RemoveGroupResponse\"m\n" +
+	"\x12RemoveUserResponse\"m\n" +
 	"\x10GrantRoleRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12/\n" +
@@ -2416,7 +1829,7 @@ const file_argon_v1_access_service_proto_rawDesc = "" +
 	"\bprovider\x18\x01 \x01(\v2\x1a.argon.v1.IdentityProviderR\bprovider\"\x1c\n" +
 	"\x1aGetIdentityProviderRequest\"U\n" +
 	"\x1bGetIdentityProviderResponse\x126\n" +
-	"\bprovider\x18\x01 \x01(\v2\x1a.argon.v1.IdentityProviderR\bprovider2\xb0\x0f\n" +
+	"\bprovider\x18\x01 \x01(\v2\x1a.argon.v1.IdentityProviderR\bprovider2\xe0\v\n" +
 	"\rAccessService\x12g\n" +
 	"\rCreateProject\x12\x1e.argon.v1.CreateProjectRequest\x1a\x1f.argon.v1.CreateProjectResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\aproject\x10\x06\x18\x018\x02@\x04\x12d\n" +
@@ -2441,18 +1854,7 @@ const file_argon_v1_access_service_proto_rawDesc = "" +
 	"\x04user\x10\a\x18\x018\x02@\x04\x12[\n" +
 	"\n" +
 	"RemoveUser\x12\x1b.argon.v1.RemoveUserRequest\x1a\x1c.argon.v1.RemoveUserResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\x04user\x10\b\x18\x018\x02@\x04\x12_\n" +
-	"\vCreateGroup\x12\x1c.argon.v1.CreateGroupRequest\x1a\x1d.argon.v1.CreateGroupResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05group\x10\x06\x18\x018\x02@\x04\x12\\\n" +
-	"\n" +
-	"ListGroups\x12\x1b.argon.v1.ListGroupsRequest\x1a\x1c.argon.v1.ListGroupsResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05group\x10\x01\x18\x018\x02@\x04\x12V\n" +
-	"\bGetGroup\x12\x19.argon.v1.GetGroupRequest\x1a\x1a.argon.v1.GetGroupResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05group\x10\x01\x18\x018\x02@\x04\x12V\n" +
-	"\bSetGroup\x12\x19.argon.v1.SetGroupRequest\x1a\x1a.argon.v1.SetGroupResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05group\x10\a\x18\x018\x02@\x04\x12_\n" +
-	"\vRemoveGroup\x12\x1c.argon.v1.RemoveGroupRequest\x1a\x1d.argon.v1.RemoveGroupResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05group\x10\b\x18\x018\x02@\x04\x12X\n" +
+	"\x04user\x10\b\x18\x018\x02@\x04\x12X\n" +
 	"\tGrantRole\x12\x1a.argon.v1.GrantRoleRequest\x1a\x1b.argon.v1.GrantRoleResponse\"\x12\x8a\xb5\x18\x0e\n" +
 	"\x04role\x10\x06\x18\x018\x04@\x04\x12[\n" +
 	"\n" +
@@ -2477,144 +1879,113 @@ func file_argon_v1_access_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_access_service_proto_rawDescData
 }
 
-var file_argon_v1_access_service_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_argon_v1_access_service_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_argon_v1_access_service_proto_goTypes = []any{
 	(*ProjectView)(nil),                 // 0: argon.v1.ProjectView
 	(*UserView)(nil),                    // 1: argon.v1.UserView
-	(*GroupView)(nil),                   // 2: argon.v1.GroupView
-	(*RoleView)(nil),                    // 3: argon.v1.RoleView
-	(*CreateProjectRequest)(nil),        // 4: argon.v1.CreateProjectRequest
-	(*CreateProjectResponse)(nil),       // 5: argon.v1.CreateProjectResponse
-	(*ListProjectsRequest)(nil),         // 6: argon.v1.ListProjectsRequest
-	(*ListProjectsResponse)(nil),        // 7: argon.v1.ListProjectsResponse
-	(*GetProjectRequest)(nil),           // 8: argon.v1.GetProjectRequest
-	(*GetProjectResponse)(nil),          // 9: argon.v1.GetProjectResponse
-	(*SetProjectRequest)(nil),           // 10: argon.v1.SetProjectRequest
-	(*SetProjectResponse)(nil),          // 11: argon.v1.SetProjectResponse
-	(*RemoveProjectRequest)(nil),        // 12: argon.v1.RemoveProjectRequest
-	(*RemoveProjectResponse)(nil),       // 13: argon.v1.RemoveProjectResponse
-	(*CreateUserRequest)(nil),           // 14: argon.v1.CreateUserRequest
-	(*CreateUserResponse)(nil),          // 15: argon.v1.CreateUserResponse
-	(*ListUsersRequest)(nil),            // 16: argon.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),           // 17: argon.v1.ListUsersResponse
-	(*GetUserRequest)(nil),              // 18: argon.v1.GetUserRequest
-	(*GetUserResponse)(nil),             // 19: argon.v1.GetUserResponse
-	(*SetUserRequest)(nil),              // 20: argon.v1.SetUserRequest
-	(*SetUserResponse)(nil),             // 21: argon.v1.SetUserResponse
-	(*RemoveUserRequest)(nil),           // 22: argon.v1.RemoveUserRequest
-	(*RemoveUserResponse)(nil),          // 23: argon.v1.RemoveUserResponse
-	(*CreateGroupRequest)(nil),          // 24: argon.v1.CreateGroupRequest
-	(*CreateGroupResponse)(nil),         // 25: argon.v1.CreateGroupResponse
-	(*ListGroupsRequest)(nil),           // 26: argon.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),          // 27: argon.v1.ListGroupsResponse
-	(*GetGroupRequest)(nil),             // 28: argon.v1.GetGroupRequest
-	(*GetGroupResponse)(nil),            // 29: argon.v1.GetGroupResponse
-	(*SetGroupRequest)(nil),             // 30: argon.v1.SetGroupRequest
-	(*SetGroupResponse)(nil),            // 31: argon.v1.SetGroupResponse
-	(*RemoveGroupRequest)(nil),          // 32: argon.v1.RemoveGroupRequest
-	(*RemoveGroupResponse)(nil),         // 33: argon.v1.RemoveGroupResponse
-	(*GrantRoleRequest)(nil),            // 34: argon.v1.GrantRoleRequest
-	(*GrantRoleResponse)(nil),           // 35: argon.v1.GrantRoleResponse
-	(*RevokeRoleRequest)(nil),           // 36: argon.v1.RevokeRoleRequest
-	(*RevokeRoleResponse)(nil),          // 37: argon.v1.RevokeRoleResponse
-	(*ListRolesRequest)(nil),            // 38: argon.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),           // 39: argon.v1.ListRolesResponse
-	(*SetIdentityProviderRequest)(nil),  // 40: argon.v1.SetIdentityProviderRequest
-	(*SetIdentityProviderResponse)(nil), // 41: argon.v1.SetIdentityProviderResponse
-	(*GetIdentityProviderRequest)(nil),  // 42: argon.v1.GetIdentityProviderRequest
-	(*GetIdentityProviderResponse)(nil), // 43: argon.v1.GetIdentityProviderResponse
-	(*Project)(nil),                     // 44: argon.v1.Project
-	(*Quota)(nil),                       // 45: argon.v1.Quota
-	(AccessRole)(0),                     // 46: argon.v1.AccessRole
-	(*User)(nil),                        // 47: argon.v1.User
-	(*RoleBinding)(nil),                 // 48: argon.v1.RoleBinding
-	(*Group)(nil),                       // 49: argon.v1.Group
-	(*ProjectSpec)(nil),                 // 50: argon.v1.ProjectSpec
-	(*fieldmaskpb.FieldMask)(nil),       // 51: google.protobuf.FieldMask
-	(*UserSpec)(nil),                    // 52: argon.v1.UserSpec
-	(*GroupSpec)(nil),                   // 53: argon.v1.GroupSpec
-	(*IdentityProvider)(nil),            // 54: argon.v1.IdentityProvider
+	(*RoleView)(nil),                    // 2: argon.v1.RoleView
+	(*CreateProjectRequest)(nil),        // 3: argon.v1.CreateProjectRequest
+	(*CreateProjectResponse)(nil),       // 4: argon.v1.CreateProjectResponse
+	(*ListProjectsRequest)(nil),         // 5: argon.v1.ListProjectsRequest
+	(*ListProjectsResponse)(nil),        // 6: argon.v1.ListProjectsResponse
+	(*GetProjectRequest)(nil),           // 7: argon.v1.GetProjectRequest
+	(*GetProjectResponse)(nil),          // 8: argon.v1.GetProjectResponse
+	(*SetProjectRequest)(nil),           // 9: argon.v1.SetProjectRequest
+	(*SetProjectResponse)(nil),          // 10: argon.v1.SetProjectResponse
+	(*RemoveProjectRequest)(nil),        // 11: argon.v1.RemoveProjectRequest
+	(*RemoveProjectResponse)(nil),       // 12: argon.v1.RemoveProjectResponse
+	(*CreateUserRequest)(nil),           // 13: argon.v1.CreateUserRequest
+	(*CreateUserResponse)(nil),          // 14: argon.v1.CreateUserResponse
+	(*ListUsersRequest)(nil),            // 15: argon.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),           // 16: argon.v1.ListUsersResponse
+	(*GetUserRequest)(nil),              // 17: argon.v1.GetUserRequest
+	(*GetUserResponse)(nil),             // 18: argon.v1.GetUserResponse
+	(*SetUserRequest)(nil),              // 19: argon.v1.SetUserRequest
+	(*SetUserResponse)(nil),             // 20: argon.v1.SetUserResponse
+	(*RemoveUserRequest)(nil),           // 21: argon.v1.RemoveUserRequest
+	(*RemoveUserResponse)(nil),          // 22: argon.v1.RemoveUserResponse
+	(*GrantRoleRequest)(nil),            // 23: argon.v1.GrantRoleRequest
+	(*GrantRoleResponse)(nil),           // 24: argon.v1.GrantRoleResponse
+	(*RevokeRoleRequest)(nil),           // 25: argon.v1.RevokeRoleRequest
+	(*RevokeRoleResponse)(nil),          // 26: argon.v1.RevokeRoleResponse
+	(*ListRolesRequest)(nil),            // 27: argon.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),           // 28: argon.v1.ListRolesResponse
+	(*SetIdentityProviderRequest)(nil),  // 29: argon.v1.SetIdentityProviderRequest
+	(*SetIdentityProviderResponse)(nil), // 30: argon.v1.SetIdentityProviderResponse
+	(*GetIdentityProviderRequest)(nil),  // 31: argon.v1.GetIdentityProviderRequest
+	(*GetIdentityProviderResponse)(nil), // 32: argon.v1.GetIdentityProviderResponse
+	(*Project)(nil),                     // 33: argon.v1.Project
+	(*Quota)(nil),                       // 34: argon.v1.Quota
+	(AccessRole)(0),                     // 35: argon.v1.AccessRole
+	(*User)(nil),                        // 36: argon.v1.User
+	(*RoleBinding)(nil),                 // 37: argon.v1.RoleBinding
+	(*ProjectSpec)(nil),                 // 38: argon.v1.ProjectSpec
+	(*fieldmaskpb.FieldMask)(nil),       // 39: google.protobuf.FieldMask
+	(*UserSpec)(nil),                    // 40: argon.v1.UserSpec
+	(*IdentityProvider)(nil),            // 41: argon.v1.IdentityProvider
 }
 var file_argon_v1_access_service_proto_depIdxs = []int32{
-	44, // 0: argon.v1.ProjectView.project:type_name -> argon.v1.Project
-	45, // 1: argon.v1.ProjectView.used:type_name -> argon.v1.Quota
-	46, // 2: argon.v1.ProjectView.role:type_name -> argon.v1.AccessRole
-	47, // 3: argon.v1.UserView.user:type_name -> argon.v1.User
-	48, // 4: argon.v1.UserView.roles:type_name -> argon.v1.RoleBinding
-	49, // 5: argon.v1.GroupView.group:type_name -> argon.v1.Group
-	48, // 6: argon.v1.RoleView.binding:type_name -> argon.v1.RoleBinding
-	50, // 7: argon.v1.CreateProjectRequest.spec:type_name -> argon.v1.ProjectSpec
-	0,  // 8: argon.v1.CreateProjectResponse.project:type_name -> argon.v1.ProjectView
-	0,  // 9: argon.v1.ListProjectsResponse.projects:type_name -> argon.v1.ProjectView
-	0,  // 10: argon.v1.GetProjectResponse.project:type_name -> argon.v1.ProjectView
-	50, // 11: argon.v1.SetProjectRequest.spec:type_name -> argon.v1.ProjectSpec
-	51, // 12: argon.v1.SetProjectRequest.update_mask:type_name -> google.protobuf.FieldMask
-	0,  // 13: argon.v1.SetProjectResponse.project:type_name -> argon.v1.ProjectView
-	52, // 14: argon.v1.CreateUserRequest.spec:type_name -> argon.v1.UserSpec
-	1,  // 15: argon.v1.CreateUserResponse.user:type_name -> argon.v1.UserView
-	1,  // 16: argon.v1.ListUsersResponse.users:type_name -> argon.v1.UserView
-	1,  // 17: argon.v1.GetUserResponse.user:type_name -> argon.v1.UserView
-	52, // 18: argon.v1.SetUserRequest.spec:type_name -> argon.v1.UserSpec
-	51, // 19: argon.v1.SetUserRequest.update_mask:type_name -> google.protobuf.FieldMask
-	1,  // 20: argon.v1.SetUserResponse.user:type_name -> argon.v1.UserView
-	53, // 21: argon.v1.CreateGroupRequest.spec:type_name -> argon.v1.GroupSpec
-	2,  // 22: argon.v1.CreateGroupResponse.group:type_name -> argon.v1.GroupView
-	2,  // 23: argon.v1.ListGroupsResponse.groups:type_name -> argon.v1.GroupView
-	2,  // 24: argon.v1.GetGroupResponse.group:type_name -> argon.v1.GroupView
-	53, // 25: argon.v1.SetGroupRequest.spec:type_name -> argon.v1.GroupSpec
-	51, // 26: argon.v1.SetGroupRequest.update_mask:type_name -> google.protobuf.FieldMask
-	2,  // 27: argon.v1.SetGroupResponse.group:type_name -> argon.v1.GroupView
-	48, // 28: argon.v1.GrantRoleRequest.binding:type_name -> argon.v1.RoleBinding
-	48, // 29: argon.v1.RevokeRoleRequest.binding:type_name -> argon.v1.RoleBinding
-	3,  // 30: argon.v1.ListRolesResponse.roles:type_name -> argon.v1.RoleView
-	54, // 31: argon.v1.SetIdentityProviderRequest.provider:type_name -> argon.v1.IdentityProvider
-	54, // 32: argon.v1.SetIdentityProviderResponse.provider:type_name -> argon.v1.IdentityProvider
-	54, // 33: argon.v1.GetIdentityProviderResponse.provider:type_name -> argon.v1.IdentityProvider
-	4,  // 34: argon.v1.AccessService.CreateProject:input_type -> argon.v1.CreateProjectRequest
-	6,  // 35: argon.v1.AccessService.ListProjects:input_type -> argon.v1.ListProjectsRequest
-	8,  // 36: argon.v1.AccessService.GetProject:input_type -> argon.v1.GetProjectRequest
-	10, // 37: argon.v1.AccessService.SetProject:input_type -> argon.v1.SetProjectRequest
-	12, // 38: argon.v1.AccessService.RemoveProject:input_type -> argon.v1.RemoveProjectRequest
-	14, // 39: argon.v1.AccessService.CreateUser:input_type -> argon.v1.CreateUserRequest
-	16, // 40: argon.v1.AccessService.ListUsers:input_type -> argon.v1.ListUsersRequest
-	18, // 41: argon.v1.AccessService.GetUser:input_type -> argon.v1.GetUserRequest
-	20, // 42: argon.v1.AccessService.SetUser:input_type -> argon.v1.SetUserRequest
-	22, // 43: argon.v1.AccessService.RemoveUser:input_type -> argon.v1.RemoveUserRequest
-	24, // 44: argon.v1.AccessService.CreateGroup:input_type -> argon.v1.CreateGroupRequest
-	26, // 45: argon.v1.AccessService.ListGroups:input_type -> argon.v1.ListGroupsRequest
-	28, // 46: argon.v1.AccessService.GetGroup:input_type -> argon.v1.GetGroupRequest
-	30, // 47: argon.v1.AccessService.SetGroup:input_type -> argon.v1.SetGroupRequest
-	32, // 48: argon.v1.AccessService.RemoveGroup:input_type -> argon.v1.RemoveGroupRequest
-	34, // 49: argon.v1.AccessService.GrantRole:input_type -> argon.v1.GrantRoleRequest
-	36, // 50: argon.v1.AccessService.RevokeRole:input_type -> argon.v1.RevokeRoleRequest
-	38, // 51: argon.v1.AccessService.ListRoles:input_type -> argon.v1.ListRolesRequest
-	40, // 52: argon.v1.AccessService.SetIdentityProvider:input_type -> argon.v1.SetIdentityProviderRequest
-	42, // 53: argon.v1.AccessService.GetIdentityProvider:input_type -> argon.v1.GetIdentityProviderRequest
-	5,  // 54: argon.v1.AccessService.CreateProject:output_type -> argon.v1.CreateProjectResponse
-	7,  // 55: argon.v1.AccessService.ListProjects:output_type -> argon.v1.ListProjectsResponse
-	9,  // 56: argon.v1.AccessService.GetProject:output_type -> argon.v1.GetProjectResponse
-	11, // 57: argon.v1.AccessService.SetProject:output_type -> argon.v1.SetProjectResponse
-	13, // 58: argon.v1.AccessService.RemoveProject:output_type -> argon.v1.RemoveProjectResponse
-	15, // 59: argon.v1.AccessService.CreateUser:output_type -> argon.v1.CreateUserResponse
-	17, // 60: argon.v1.AccessService.ListUsers:output_type -> argon.v1.ListUsersResponse
-	19, // 61: argon.v1.AccessService.GetUser:output_type -> argon.v1.GetUserResponse
-	21, // 62: argon.v1.AccessService.SetUser:output_type -> argon.v1.SetUserResponse
-	23, // 63: argon.v1.AccessService.RemoveUser:output_type -> argon.v1.RemoveUserResponse
-	25, // 64: argon.v1.AccessService.CreateGroup:output_type -> argon.v1.CreateGroupResponse
-	27, // 65: argon.v1.AccessService.ListGroups:output_type -> argon.v1.ListGroupsResponse
-	29, // 66: argon.v1.AccessService.GetGroup:output_type -> argon.v1.GetGroupResponse
-	31, // 67: argon.v1.AccessService.SetGroup:output_type -> argon.v1.SetGroupResponse
-	33, // 68: argon.v1.AccessService.RemoveGroup:output_type -> argon.v1.RemoveGroupResponse
-	35, // 69: argon.v1.AccessService.GrantRole:output_type -> argon.v1.GrantRoleResponse
-	37, // 70: argon.v1.AccessService.RevokeRole:output_type -> argon.v1.RevokeRoleResponse
-	39, // 71: argon.v1.AccessService.ListRoles:output_type -> argon.v1.ListRolesResponse
-	41, // 72: argon.v1.AccessService.SetIdentityProvider:output_type -> argon.v1.SetIdentityProviderResponse
-	43, // 73: argon.v1.AccessService.GetIdentityProvider:output_type -> argon.v1.GetIdentityProviderResponse
-	54, // [54:74] is the sub-list for method output_type
-	34, // [34:54] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	33, // 0: argon.v1.ProjectView.project:type_name -> argon.v1.Project
+	34, // 1: argon.v1.ProjectView.used:type_name -> argon.v1.Quota
+	35, // 2: argon.v1.ProjectView.role:type_name -> argon.v1.AccessRole
+	36, // 3: argon.v1.UserView.user:type_name -> argon.v1.User
+	37, // 4: argon.v1.UserView.roles:type_name -> argon.v1.RoleBinding
+	37, // 5: argon.v1.RoleView.binding:type_name -> argon.v1.RoleBinding
+	38, // 6: argon.v1.CreateProjectRequest.spec:type_name -> argon.v1.ProjectSpec
+	0,  // 7: argon.v1.CreateProjectResponse.project:type_name -> argon.v1.ProjectView
+	0,  // 8: argon.v1.ListProjectsResponse.projects:type_name -> argon.v1.ProjectView
+	0,  // 9: argon.v1.GetProjectResponse.project:type_name -> argon.v1.ProjectView
+	38, // 10: argon.v1.SetProjectRequest.spec:type_name -> argon.v1.ProjectSpec
+	39, // 11: argon.v1.SetProjectRequest.update_mask:type_name -> google.protobuf.FieldMask
+	0,  // 12: argon.v1.SetProjectResponse.project:type_name -> argon.v1.ProjectView
+	40, // 13: argon.v1.CreateUserRequest.spec:type_name -> argon.v1.UserSpec
+	1,  // 14: argon.v1.CreateUserResponse.user:type_name -> argon.v1.UserView
+	1,  // 15: argon.v1.ListUsersResponse.users:type_name -> argon.v1.UserView
+	1,  // 16: argon.v1.GetUserResponse.user:type_name -> argon.v1.UserView
+	40, // 17: argon.v1.SetUserRequest.spec:type_name -> argon.v1.UserSpec
+	39, // 18: argon.v1.SetUserRequest.update_mask:type_name -> google.protobuf.FieldMask
+	1,  // 19: argon.v1.SetUserResponse.user:type_name -> argon.v1.UserView
+	37, // 20: argon.v1.GrantRoleRequest.binding:type_name -> argon.v1.RoleBinding
+	37, // 21: argon.v1.RevokeRoleRequest.binding:type_name -> argon.v1.RoleBinding
+	2,  // 22: argon.v1.ListRolesResponse.roles:type_name -> argon.v1.RoleView
+	41, // 23: argon.v1.SetIdentityProviderRequest.provider:type_name -> argon.v1.IdentityProvider
+	41, // 24: argon.v1.SetIdentityProviderResponse.provider:type_name -> argon.v1.IdentityProvider
+	41, // 25: argon.v1.GetIdentityProviderResponse.provider:type_name -> argon.v1.IdentityProvider
+	3,  // 26: argon.v1.AccessService.CreateProject:input_type -> argon.v1.CreateProjectRequest
+	5,  // 27: argon.v1.AccessService.ListProjects:input_type -> argon.v1.ListProjectsRequest
+	7,  // 28: argon.v1.AccessService.GetProject:input_type -> argon.v1.GetProjectRequest
+	9,  // 29: argon.v1.AccessService.SetProject:input_type -> argon.v1.SetProjectRequest
+	11, // 30: argon.v1.AccessService.RemoveProject:input_type -> argon.v1.RemoveProjectRequest
+	13, // 31: argon.v1.AccessService.CreateUser:input_type -> argon.v1.CreateUserRequest
+	15, // 32: argon.v1.AccessService.ListUsers:input_type -> argon.v1.ListUsersRequest
+	17, // 33: argon.v1.AccessService.GetUser:input_type -> argon.v1.GetUserRequest
+	19, // 34: argon.v1.AccessService.SetUser:input_type -> argon.v1.SetUserRequest
+	21, // 35: argon.v1.AccessService.RemoveUser:input_type -> argon.v1.RemoveUserRequest
+	23, // 36: argon.v1.AccessService.GrantRole:input_type -> argon.v1.GrantRoleRequest
+	25, // 37: argon.v1.AccessService.RevokeRole:input_type -> argon.v1.RevokeRoleRequest
+	27, // 38: argon.v1.AccessService.ListRoles:input_type -> argon.v1.ListRolesRequest
+	29, // 39: argon.v1.AccessService.SetIdentityProvider:input_type -> argon.v1.SetIdentityProviderRequest
+	31, // 40: argon.v1.AccessService.GetIdentityProvider:input_type -> argon.v1.GetIdentityProviderRequest
+	4,  // 41: argon.v1.AccessService.CreateProject:output_type -> argon.v1.CreateProjectResponse
+	6,  // 42: argon.v1.AccessService.ListProjects:output_type -> argon.v1.ListProjectsResponse
+	8,  // 43: argon.v1.AccessService.GetProject:output_type -> argon.v1.GetProjectResponse
+	10, // 44: argon.v1.AccessService.SetProject:output_type -> argon.v1.SetProjectResponse
+	12, // 45: argon.v1.AccessService.RemoveProject:output_type -> argon.v1.RemoveProjectResponse
+	14, // 46: argon.v1.AccessService.CreateUser:output_type -> argon.v1.CreateUserResponse
+	16, // 47: argon.v1.AccessService.ListUsers:output_type -> argon.v1.ListUsersResponse
+	18, // 48: argon.v1.AccessService.GetUser:output_type -> argon.v1.GetUserResponse
+	20, // 49: argon.v1.AccessService.SetUser:output_type -> argon.v1.SetUserResponse
+	22, // 50: argon.v1.AccessService.RemoveUser:output_type -> argon.v1.RemoveUserResponse
+	24, // 51: argon.v1.AccessService.GrantRole:output_type -> argon.v1.GrantRoleResponse
+	26, // 52: argon.v1.AccessService.RevokeRole:output_type -> argon.v1.RevokeRoleResponse
+	28, // 53: argon.v1.AccessService.ListRoles:output_type -> argon.v1.ListRolesResponse
+	30, // 54: argon.v1.AccessService.SetIdentityProvider:output_type -> argon.v1.SetIdentityProviderResponse
+	32, // 55: argon.v1.AccessService.GetIdentityProvider:output_type -> argon.v1.GetIdentityProviderResponse
+	41, // [41:56] is the sub-list for method output_type
+	26, // [26:41] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_access_service_proto_init() }
@@ -2631,7 +2002,7 @@ func file_argon_v1_access_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_access_service_proto_rawDesc), len(file_argon_v1_access_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   44,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -453,12 +453,12 @@ func (x *BackupTargetSpec) GetPruneSchedule() string {
 }
 
 // BackupPolicy backs up the selected workloads, and the cluster's configuration, on a schedule.
+// New retention rules take effect at the next backup or prune. Deleting a policy keeps its backups.
 type BackupPolicy struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Meta  *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	Spec  *BackupPolicySpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// When the schedule last fired, or was last changed.
-	Scheduled     *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=scheduled,proto3" json:"scheduled,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec          *BackupPolicySpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Status        *BackupPolicyStatus    `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -507,16 +507,132 @@ func (x *BackupPolicy) GetSpec() *BackupPolicySpec {
 	return nil
 }
 
-func (x *BackupPolicy) GetScheduled() *timestamppb.Timestamp {
+func (x *BackupPolicy) GetStatus() *BackupPolicyStatus {
 	if x != nil {
-		return x.Scheduled
+		return x.Status
 	}
 	return nil
 }
 
+type BackupPolicyStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The subjects that the policy currently selects.
+	Subjects []*BackupCoverage `protobuf:"bytes,1,rep,name=subjects,proto3" json:"subjects,omitempty"`
+	// Unset while the policy is paused.
+	NextRun       *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=next_run,json=nextRun,proto3" json:"next_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupPolicyStatus) Reset() {
+	*x = BackupPolicyStatus{}
+	mi := &file_argon_v1_backup_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupPolicyStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupPolicyStatus) ProtoMessage() {}
+
+func (x *BackupPolicyStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_backup_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupPolicyStatus.ProtoReflect.Descriptor instead.
+func (*BackupPolicyStatus) Descriptor() ([]byte, []int) {
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *BackupPolicyStatus) GetSubjects() []*BackupCoverage {
+	if x != nil {
+		return x.Subjects
+	}
+	return nil
+}
+
+func (x *BackupPolicyStatus) GetNextRun() *timestamppb.Timestamp {
+	if x != nil {
+		return x.NextRun
+	}
+	return nil
+}
+
+type BackupCoverage struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Subject *BackupSubject         `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
+	// When the last successful job started.
+	LastSuccess *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=last_success,json=lastSuccess,proto3" json:"last_success,omitempty"`
+	// Why the last job failed.
+	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupCoverage) Reset() {
+	*x = BackupCoverage{}
+	mi := &file_argon_v1_backup_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupCoverage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupCoverage) ProtoMessage() {}
+
+func (x *BackupCoverage) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_backup_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupCoverage.ProtoReflect.Descriptor instead.
+func (*BackupCoverage) Descriptor() ([]byte, []int) {
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *BackupCoverage) GetSubject() *BackupSubject {
+	if x != nil {
+		return x.Subject
+	}
+	return nil
+}
+
+func (x *BackupCoverage) GetLastSuccess() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastSuccess
+	}
+	return nil
+}
+
+func (x *BackupCoverage) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 type BackupPolicySpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of the target.
+	// The name of the target. The default is the cluster's only target.
 	Target string `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
 	// A cron expression.
 	Schedule string `protobuf:"bytes,2,opt,name=schedule,proto3" json:"schedule,omitempty"`
@@ -540,7 +656,7 @@ type BackupPolicySpec struct {
 
 func (x *BackupPolicySpec) Reset() {
 	*x = BackupPolicySpec{}
-	mi := &file_argon_v1_backup_proto_msgTypes[3]
+	mi := &file_argon_v1_backup_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -552,7 +668,7 @@ func (x *BackupPolicySpec) String() string {
 func (*BackupPolicySpec) ProtoMessage() {}
 
 func (x *BackupPolicySpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[3]
+	mi := &file_argon_v1_backup_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -565,7 +681,7 @@ func (x *BackupPolicySpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPolicySpec.ProtoReflect.Descriptor instead.
 func (*BackupPolicySpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BackupPolicySpec) GetTarget() string {
@@ -647,7 +763,7 @@ type BackupRetention struct {
 
 func (x *BackupRetention) Reset() {
 	*x = BackupRetention{}
-	mi := &file_argon_v1_backup_proto_msgTypes[4]
+	mi := &file_argon_v1_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -659,7 +775,7 @@ func (x *BackupRetention) String() string {
 func (*BackupRetention) ProtoMessage() {}
 
 func (x *BackupRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[4]
+	mi := &file_argon_v1_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -672,7 +788,7 @@ func (x *BackupRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRetention.ProtoReflect.Descriptor instead.
 func (*BackupRetention) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BackupRetention) GetLast() uint32 {
@@ -732,7 +848,7 @@ type BackupSubject struct {
 
 func (x *BackupSubject) Reset() {
 	*x = BackupSubject{}
-	mi := &file_argon_v1_backup_proto_msgTypes[5]
+	mi := &file_argon_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -744,7 +860,7 @@ func (x *BackupSubject) String() string {
 func (*BackupSubject) ProtoMessage() {}
 
 func (x *BackupSubject) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[5]
+	mi := &file_argon_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -757,7 +873,7 @@ func (x *BackupSubject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSubject.ProtoReflect.Descriptor instead.
 func (*BackupSubject) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *BackupSubject) GetKind() string {
@@ -822,7 +938,7 @@ type Backup struct {
 
 func (x *Backup) Reset() {
 	*x = Backup{}
-	mi := &file_argon_v1_backup_proto_msgTypes[6]
+	mi := &file_argon_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +950,7 @@ func (x *Backup) String() string {
 func (*Backup) ProtoMessage() {}
 
 func (x *Backup) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[6]
+	mi := &file_argon_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +963,7 @@ func (x *Backup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backup.ProtoReflect.Descriptor instead.
 func (*Backup) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Backup) GetId() string {
@@ -1001,7 +1117,7 @@ type BackupItem struct {
 
 func (x *BackupItem) Reset() {
 	*x = BackupItem{}
-	mi := &file_argon_v1_backup_proto_msgTypes[7]
+	mi := &file_argon_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1013,7 +1129,7 @@ func (x *BackupItem) String() string {
 func (*BackupItem) ProtoMessage() {}
 
 func (x *BackupItem) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[7]
+	mi := &file_argon_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1026,7 +1142,7 @@ func (x *BackupItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupItem.ProtoReflect.Descriptor instead.
 func (*BackupItem) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *BackupItem) GetType() BackupItemType {
@@ -1133,7 +1249,7 @@ type BackupJob struct {
 
 func (x *BackupJob) Reset() {
 	*x = BackupJob{}
-	mi := &file_argon_v1_backup_proto_msgTypes[8]
+	mi := &file_argon_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1145,7 +1261,7 @@ func (x *BackupJob) String() string {
 func (*BackupJob) ProtoMessage() {}
 
 func (x *BackupJob) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[8]
+	mi := &file_argon_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1158,7 +1274,7 @@ func (x *BackupJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupJob.ProtoReflect.Descriptor instead.
 func (*BackupJob) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BackupJob) GetMeta() *Meta {
@@ -1412,7 +1528,7 @@ type BackupJobEntry struct {
 
 func (x *BackupJobEntry) Reset() {
 	*x = BackupJobEntry{}
-	mi := &file_argon_v1_backup_proto_msgTypes[9]
+	mi := &file_argon_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1424,7 +1540,7 @@ func (x *BackupJobEntry) String() string {
 func (*BackupJobEntry) ProtoMessage() {}
 
 func (x *BackupJobEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[9]
+	mi := &file_argon_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1437,7 +1553,7 @@ func (x *BackupJobEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupJobEntry.ProtoReflect.Descriptor instead.
 func (*BackupJobEntry) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BackupJobEntry) GetBackupId() string {
@@ -1510,7 +1626,7 @@ type RestoreOptions struct {
 
 func (x *RestoreOptions) Reset() {
 	*x = RestoreOptions{}
-	mi := &file_argon_v1_backup_proto_msgTypes[10]
+	mi := &file_argon_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1522,7 +1638,7 @@ func (x *RestoreOptions) String() string {
 func (*RestoreOptions) ProtoMessage() {}
 
 func (x *RestoreOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[10]
+	mi := &file_argon_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1535,7 +1651,7 @@ func (x *RestoreOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreOptions.ProtoReflect.Descriptor instead.
 func (*RestoreOptions) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RestoreOptions) GetReplace() bool {
@@ -1631,17 +1747,27 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	" \x01(\x04R\x0ebytesPerSecond\x12\x19\n" +
 	"\bmax_jobs\x18\v \x01(\rR\amaxJobs\x12'\n" +
 	"\x0fverify_schedule\x18\f \x01(\tR\x0everifySchedule\x12%\n" +
-	"\x0eprune_schedule\x18\r \x01(\tR\rpruneSchedule\"\x9c\x01\n" +
+	"\x0eprune_schedule\x18\r \x01(\tR\rpruneSchedule\"\xb9\x01\n" +
 	"\fBackupPolicy\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
-	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupPolicySpecR\x04spec\x128\n" +
-	"\tscheduled\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tscheduled\"\x8b\x03\n" +
-	"\x10BackupPolicySpec\x12\x16\n" +
-	"\x06target\x18\x01 \x01(\tR\x06target\x12\x1a\n" +
+	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupPolicySpecR\x04spec\x124\n" +
+	"\x06status\x18\x03 \x01(\v2\x1c.argon.v1.BackupPolicyStatusR\x06status:\x1f\x92\xb5\x18\x1b\n" +
+	"\rbackup-policy\x12\x048\x02@\x01\x1a\x048\x02@\x04\"\x81\x01\n" +
+	"\x12BackupPolicyStatus\x124\n" +
+	"\bsubjects\x18\x01 \x03(\v2\x18.argon.v1.BackupCoverageR\bsubjects\x125\n" +
+	"\bnext_run\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\anextRun\"\x9c\x01\n" +
+	"\x0eBackupCoverage\x121\n" +
+	"\asubject\x18\x01 \x01(\v2\x17.argon.v1.BackupSubjectR\asubject\x12=\n" +
+	"\flast_success\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vlastSuccess\x12\x18\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xb5\x03\n" +
+	"\x10BackupPolicySpec\x12/\n" +
+	"\x06target\x18\x01 \x01(\tB\x17\x9a\xb5\x18\x0f\n" +
+	"\rbackup-target\xa0\xb5\x18\x01R\x06target\x12\x1a\n" +
 	"\bschedule\x18\x02 \x01(\tR\bschedule\x12\x1b\n" +
 	"\ttime_zone\x18\x03 \x01(\tR\btimeZone\x12D\n" +
-	"\bselector\x18\x04 \x03(\v2(.argon.v1.BackupPolicySpec.SelectorEntryR\bselector\x12\x1a\n" +
-	"\bprojects\x18\x05 \x03(\tR\bprojects\x12-\n" +
+	"\bselector\x18\x04 \x03(\v2(.argon.v1.BackupPolicySpec.SelectorEntryR\bselector\x12+\n" +
+	"\bprojects\x18\x05 \x03(\tB\x0f\x9a\xb5\x18\v\n" +
+	"\aproject\x10\x02R\bprojects\x12-\n" +
 	"\x04keep\x18\x06 \x01(\v2\x19.argon.v1.BackupRetentionR\x04keep\x12\x16\n" +
 	"\x06memory\x18\a \x01(\bR\x06memory\x12(\n" +
 	"\x10bytes_per_second\x18\b \x01(\x04R\x0ebytesPerSecond\x12\x16\n" +
@@ -1791,7 +1917,7 @@ func file_argon_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_argon_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_argon_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_argon_v1_backup_proto_goTypes = []any{
 	(BackupItemType)(0),           // 0: argon.v1.BackupItemType
 	(BackupJobType)(0),            // 1: argon.v1.BackupJobType
@@ -1799,62 +1925,68 @@ var file_argon_v1_backup_proto_goTypes = []any{
 	(*BackupTarget)(nil),          // 3: argon.v1.BackupTarget
 	(*BackupTargetSpec)(nil),      // 4: argon.v1.BackupTargetSpec
 	(*BackupPolicy)(nil),          // 5: argon.v1.BackupPolicy
-	(*BackupPolicySpec)(nil),      // 6: argon.v1.BackupPolicySpec
-	(*BackupRetention)(nil),       // 7: argon.v1.BackupRetention
-	(*BackupSubject)(nil),         // 8: argon.v1.BackupSubject
-	(*Backup)(nil),                // 9: argon.v1.Backup
-	(*BackupItem)(nil),            // 10: argon.v1.BackupItem
-	(*BackupJob)(nil),             // 11: argon.v1.BackupJob
-	(*BackupJobEntry)(nil),        // 12: argon.v1.BackupJobEntry
-	(*RestoreOptions)(nil),        // 13: argon.v1.RestoreOptions
-	nil,                           // 14: argon.v1.BackupPolicySpec.SelectorEntry
-	(*Meta)(nil),                  // 15: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 17: google.protobuf.Duration
-	(SnapshotConsistency)(0),      // 18: argon.v1.SnapshotConsistency
-	(*BackupBlob)(nil),            // 19: argon.v1.BackupBlob
-	(Medium)(0),                   // 20: argon.v1.Medium
-	(*Progress)(nil),              // 21: argon.v1.Progress
+	(*BackupPolicyStatus)(nil),    // 6: argon.v1.BackupPolicyStatus
+	(*BackupCoverage)(nil),        // 7: argon.v1.BackupCoverage
+	(*BackupPolicySpec)(nil),      // 8: argon.v1.BackupPolicySpec
+	(*BackupRetention)(nil),       // 9: argon.v1.BackupRetention
+	(*BackupSubject)(nil),         // 10: argon.v1.BackupSubject
+	(*Backup)(nil),                // 11: argon.v1.Backup
+	(*BackupItem)(nil),            // 12: argon.v1.BackupItem
+	(*BackupJob)(nil),             // 13: argon.v1.BackupJob
+	(*BackupJobEntry)(nil),        // 14: argon.v1.BackupJobEntry
+	(*RestoreOptions)(nil),        // 15: argon.v1.RestoreOptions
+	nil,                           // 16: argon.v1.BackupPolicySpec.SelectorEntry
+	(*Meta)(nil),                  // 17: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
+	(SnapshotConsistency)(0),      // 20: argon.v1.SnapshotConsistency
+	(*BackupBlob)(nil),            // 21: argon.v1.BackupBlob
+	(Medium)(0),                   // 22: argon.v1.Medium
+	(*Progress)(nil),              // 23: argon.v1.Progress
 }
 var file_argon_v1_backup_proto_depIdxs = []int32{
-	15, // 0: argon.v1.BackupTarget.meta:type_name -> argon.v1.Meta
+	17, // 0: argon.v1.BackupTarget.meta:type_name -> argon.v1.Meta
 	4,  // 1: argon.v1.BackupTarget.spec:type_name -> argon.v1.BackupTargetSpec
-	16, // 2: argon.v1.BackupTarget.verify_scheduled:type_name -> google.protobuf.Timestamp
-	16, // 3: argon.v1.BackupTarget.prune_scheduled:type_name -> google.protobuf.Timestamp
-	17, // 4: argon.v1.BackupTargetSpec.object_lock:type_name -> google.protobuf.Duration
-	15, // 5: argon.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
-	6,  // 6: argon.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
-	16, // 7: argon.v1.BackupPolicy.scheduled:type_name -> google.protobuf.Timestamp
-	14, // 8: argon.v1.BackupPolicySpec.selector:type_name -> argon.v1.BackupPolicySpec.SelectorEntry
-	7,  // 9: argon.v1.BackupPolicySpec.keep:type_name -> argon.v1.BackupRetention
-	8,  // 10: argon.v1.Backup.subject:type_name -> argon.v1.BackupSubject
-	16, // 11: argon.v1.Backup.time:type_name -> google.protobuf.Timestamp
-	18, // 12: argon.v1.Backup.consistency:type_name -> argon.v1.SnapshotConsistency
-	10, // 13: argon.v1.Backup.items:type_name -> argon.v1.BackupItem
-	19, // 14: argon.v1.Backup.definition:type_name -> argon.v1.BackupBlob
-	16, // 15: argon.v1.Backup.locked_until:type_name -> google.protobuf.Timestamp
-	0,  // 16: argon.v1.BackupItem.type:type_name -> argon.v1.BackupItemType
-	19, // 17: argon.v1.BackupItem.blob:type_name -> argon.v1.BackupBlob
-	20, // 18: argon.v1.BackupItem.medium:type_name -> argon.v1.Medium
-	15, // 19: argon.v1.BackupJob.meta:type_name -> argon.v1.Meta
-	1,  // 20: argon.v1.BackupJob.type:type_name -> argon.v1.BackupJobType
-	8,  // 21: argon.v1.BackupJob.subject:type_name -> argon.v1.BackupSubject
-	13, // 22: argon.v1.BackupJob.options:type_name -> argon.v1.RestoreOptions
-	12, // 23: argon.v1.BackupJob.entries:type_name -> argon.v1.BackupJobEntry
-	17, // 24: argon.v1.BackupJob.start_timeout:type_name -> google.protobuf.Duration
-	2,  // 25: argon.v1.BackupJob.state:type_name -> argon.v1.BackupJobState
-	21, // 26: argon.v1.BackupJob.progress:type_name -> argon.v1.Progress
-	17, // 27: argon.v1.BackupJob.remaining:type_name -> google.protobuf.Duration
-	16, // 28: argon.v1.BackupJob.started:type_name -> google.protobuf.Timestamp
-	16, // 29: argon.v1.BackupJob.ended:type_name -> google.protobuf.Timestamp
-	18, // 30: argon.v1.BackupJob.consistency:type_name -> argon.v1.SnapshotConsistency
-	8,  // 31: argon.v1.BackupJobEntry.subject:type_name -> argon.v1.BackupSubject
-	16, // 32: argon.v1.BackupJobEntry.time:type_name -> google.protobuf.Timestamp
-	33, // [33:33] is the sub-list for method output_type
-	33, // [33:33] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	18, // 2: argon.v1.BackupTarget.verify_scheduled:type_name -> google.protobuf.Timestamp
+	18, // 3: argon.v1.BackupTarget.prune_scheduled:type_name -> google.protobuf.Timestamp
+	19, // 4: argon.v1.BackupTargetSpec.object_lock:type_name -> google.protobuf.Duration
+	17, // 5: argon.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
+	8,  // 6: argon.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
+	6,  // 7: argon.v1.BackupPolicy.status:type_name -> argon.v1.BackupPolicyStatus
+	7,  // 8: argon.v1.BackupPolicyStatus.subjects:type_name -> argon.v1.BackupCoverage
+	18, // 9: argon.v1.BackupPolicyStatus.next_run:type_name -> google.protobuf.Timestamp
+	10, // 10: argon.v1.BackupCoverage.subject:type_name -> argon.v1.BackupSubject
+	18, // 11: argon.v1.BackupCoverage.last_success:type_name -> google.protobuf.Timestamp
+	16, // 12: argon.v1.BackupPolicySpec.selector:type_name -> argon.v1.BackupPolicySpec.SelectorEntry
+	9,  // 13: argon.v1.BackupPolicySpec.keep:type_name -> argon.v1.BackupRetention
+	10, // 14: argon.v1.Backup.subject:type_name -> argon.v1.BackupSubject
+	18, // 15: argon.v1.Backup.time:type_name -> google.protobuf.Timestamp
+	20, // 16: argon.v1.Backup.consistency:type_name -> argon.v1.SnapshotConsistency
+	12, // 17: argon.v1.Backup.items:type_name -> argon.v1.BackupItem
+	21, // 18: argon.v1.Backup.definition:type_name -> argon.v1.BackupBlob
+	18, // 19: argon.v1.Backup.locked_until:type_name -> google.protobuf.Timestamp
+	0,  // 20: argon.v1.BackupItem.type:type_name -> argon.v1.BackupItemType
+	21, // 21: argon.v1.BackupItem.blob:type_name -> argon.v1.BackupBlob
+	22, // 22: argon.v1.BackupItem.medium:type_name -> argon.v1.Medium
+	17, // 23: argon.v1.BackupJob.meta:type_name -> argon.v1.Meta
+	1,  // 24: argon.v1.BackupJob.type:type_name -> argon.v1.BackupJobType
+	10, // 25: argon.v1.BackupJob.subject:type_name -> argon.v1.BackupSubject
+	15, // 26: argon.v1.BackupJob.options:type_name -> argon.v1.RestoreOptions
+	14, // 27: argon.v1.BackupJob.entries:type_name -> argon.v1.BackupJobEntry
+	19, // 28: argon.v1.BackupJob.start_timeout:type_name -> google.protobuf.Duration
+	2,  // 29: argon.v1.BackupJob.state:type_name -> argon.v1.BackupJobState
+	23, // 30: argon.v1.BackupJob.progress:type_name -> argon.v1.Progress
+	19, // 31: argon.v1.BackupJob.remaining:type_name -> google.protobuf.Duration
+	18, // 32: argon.v1.BackupJob.started:type_name -> google.protobuf.Timestamp
+	18, // 33: argon.v1.BackupJob.ended:type_name -> google.protobuf.Timestamp
+	20, // 34: argon.v1.BackupJob.consistency:type_name -> argon.v1.SnapshotConsistency
+	10, // 35: argon.v1.BackupJobEntry.subject:type_name -> argon.v1.BackupSubject
+	18, // 36: argon.v1.BackupJobEntry.time:type_name -> google.protobuf.Timestamp
+	37, // [37:37] is the sub-list for method output_type
+	37, // [37:37] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_backup_proto_init() }
@@ -1871,7 +2003,7 @@ func file_argon_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_backup_proto_rawDesc), len(file_argon_v1_backup_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   12,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

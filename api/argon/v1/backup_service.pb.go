@@ -690,253 +690,31 @@ func (*RemoveBackupTargetResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{11}
 }
 
-// BackupPolicyView is a policy with related information from other records.
-type BackupPolicyView struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Policy *BackupPolicy          `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
-	// The subjects that the policy currently selects.
-	Subjects []*BackupCoverage `protobuf:"bytes,2,rep,name=subjects,proto3" json:"subjects,omitempty"`
-	// Unset while the policy is paused.
-	NextRun       *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=next_run,json=nextRun,proto3" json:"next_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BackupPolicyView) Reset() {
-	*x = BackupPolicyView{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BackupPolicyView) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BackupPolicyView) ProtoMessage() {}
-
-func (x *BackupPolicyView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BackupPolicyView.ProtoReflect.Descriptor instead.
-func (*BackupPolicyView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *BackupPolicyView) GetPolicy() *BackupPolicy {
-	if x != nil {
-		return x.Policy
-	}
-	return nil
-}
-
-func (x *BackupPolicyView) GetSubjects() []*BackupCoverage {
-	if x != nil {
-		return x.Subjects
-	}
-	return nil
-}
-
-func (x *BackupPolicyView) GetNextRun() *timestamppb.Timestamp {
-	if x != nil {
-		return x.NextRun
-	}
-	return nil
-}
-
-type BackupCoverage struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Subject *BackupSubject         `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
-	// When the last successful job started.
-	LastSuccess *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=last_success,json=lastSuccess,proto3" json:"last_success,omitempty"`
-	// Why the last job failed.
-	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BackupCoverage) Reset() {
-	*x = BackupCoverage{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BackupCoverage) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BackupCoverage) ProtoMessage() {}
-
-func (x *BackupCoverage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BackupCoverage.ProtoReflect.Descriptor instead.
-func (*BackupCoverage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *BackupCoverage) GetSubject() *BackupSubject {
-	if x != nil {
-		return x.Subject
-	}
-	return nil
-}
-
-func (x *BackupCoverage) GetLastSuccess() *timestamppb.Timestamp {
-	if x != nil {
-		return x.LastSuccess
-	}
-	return nil
-}
-
-func (x *BackupCoverage) GetProblem() string {
-	if x != nil {
-		return x.Problem
-	}
-	return ""
-}
-
-type CreateBackupPolicyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec          *BackupPolicySpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateBackupPolicyRequest) Reset() {
-	*x = CreateBackupPolicyRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateBackupPolicyRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateBackupPolicyRequest) ProtoMessage() {}
-
-func (x *CreateBackupPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateBackupPolicyRequest.ProtoReflect.Descriptor instead.
-func (*CreateBackupPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *CreateBackupPolicyRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateBackupPolicyRequest) GetSpec() *BackupPolicySpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-type CreateBackupPolicyResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Policy        *BackupPolicyView      `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateBackupPolicyResponse) Reset() {
-	*x = CreateBackupPolicyResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateBackupPolicyResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateBackupPolicyResponse) ProtoMessage() {}
-
-func (x *CreateBackupPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateBackupPolicyResponse.ProtoReflect.Descriptor instead.
-func (*CreateBackupPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *CreateBackupPolicyResponse) GetPolicy() *BackupPolicyView {
-	if x != nil {
-		return x.Policy
-	}
-	return nil
-}
-
-type ListBackupPoliciesRequest struct {
+type ListUncoveredSubjectsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The maximum number of items to return. 0 returns all items.
 	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page.
 	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	NamePrefix    string `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ListBackupPoliciesRequest) Reset() {
-	*x = ListBackupPoliciesRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[16]
+func (x *ListUncoveredSubjectsRequest) Reset() {
+	*x = ListUncoveredSubjectsRequest{}
+	mi := &file_argon_v1_backup_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ListBackupPoliciesRequest) String() string {
+func (x *ListUncoveredSubjectsRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ListBackupPoliciesRequest) ProtoMessage() {}
+func (*ListUncoveredSubjectsRequest) ProtoMessage() {}
 
-func (x *ListBackupPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[16]
+func (x *ListUncoveredSubjectsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_backup_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -947,58 +725,49 @@ func (x *ListBackupPoliciesRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ListBackupPoliciesRequest.ProtoReflect.Descriptor instead.
-func (*ListBackupPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{16}
+// Deprecated: Use ListUncoveredSubjectsRequest.ProtoReflect.Descriptor instead.
+func (*ListUncoveredSubjectsRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *ListBackupPoliciesRequest) GetPageSize() uint32 {
+func (x *ListUncoveredSubjectsRequest) GetPageSize() uint32 {
 	if x != nil {
 		return x.PageSize
 	}
 	return 0
 }
 
-func (x *ListBackupPoliciesRequest) GetPageToken() string {
+func (x *ListUncoveredSubjectsRequest) GetPageToken() string {
 	if x != nil {
 		return x.PageToken
 	}
 	return ""
 }
 
-func (x *ListBackupPoliciesRequest) GetNamePrefix() string {
-	if x != nil {
-		return x.NamePrefix
-	}
-	return ""
-}
-
-type ListBackupPoliciesResponse struct {
+type ListUncoveredSubjectsResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Policies []*BackupPolicyView    `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
+	Subjects []*BackupSubject       `protobuf:"bytes,1,rep,name=subjects,proto3" json:"subjects,omitempty"`
 	// Empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The subjects that no active policy selects.
-	Uncovered     []*BackupSubject `protobuf:"bytes,3,rep,name=uncovered,proto3" json:"uncovered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ListBackupPoliciesResponse) Reset() {
-	*x = ListBackupPoliciesResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[17]
+func (x *ListUncoveredSubjectsResponse) Reset() {
+	*x = ListUncoveredSubjectsResponse{}
+	mi := &file_argon_v1_backup_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ListBackupPoliciesResponse) String() string {
+func (x *ListUncoveredSubjectsResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ListBackupPoliciesResponse) ProtoMessage() {}
+func (*ListUncoveredSubjectsResponse) ProtoMessage() {}
 
-func (x *ListBackupPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[17]
+func (x *ListUncoveredSubjectsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_backup_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,321 +778,23 @@ func (x *ListBackupPoliciesResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ListBackupPoliciesResponse.ProtoReflect.Descriptor instead.
-func (*ListBackupPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{17}
+// Deprecated: Use ListUncoveredSubjectsResponse.ProtoReflect.Descriptor instead.
+func (*ListUncoveredSubjectsResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *ListBackupPoliciesResponse) GetPolicies() []*BackupPolicyView {
+func (x *ListUncoveredSubjectsResponse) GetSubjects() []*BackupSubject {
 	if x != nil {
-		return x.Policies
+		return x.Subjects
 	}
 	return nil
 }
 
-func (x *ListBackupPoliciesResponse) GetNextPageToken() string {
+func (x *ListUncoveredSubjectsResponse) GetNextPageToken() string {
 	if x != nil {
 		return x.NextPageToken
 	}
 	return ""
-}
-
-func (x *ListBackupPoliciesResponse) GetUncovered() []*BackupSubject {
-	if x != nil {
-		return x.Uncovered
-	}
-	return nil
-}
-
-type GetBackupPolicyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetBackupPolicyRequest) Reset() {
-	*x = GetBackupPolicyRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetBackupPolicyRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetBackupPolicyRequest) ProtoMessage() {}
-
-func (x *GetBackupPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetBackupPolicyRequest.ProtoReflect.Descriptor instead.
-func (*GetBackupPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *GetBackupPolicyRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type GetBackupPolicyResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Policy        *BackupPolicyView      `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetBackupPolicyResponse) Reset() {
-	*x = GetBackupPolicyResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetBackupPolicyResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetBackupPolicyResponse) ProtoMessage() {}
-
-func (x *GetBackupPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetBackupPolicyResponse.ProtoReflect.Descriptor instead.
-func (*GetBackupPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *GetBackupPolicyResponse) GetPolicy() *BackupPolicyView {
-	if x != nil {
-		return x.Policy
-	}
-	return nil
-}
-
-type SetBackupPolicyRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *BackupPolicySpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The fields of spec to change. If unset, the populated fields are changed.
-	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,3,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
-	// If set, the call fails if a user has changed the record since this revision.
-	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetBackupPolicyRequest) Reset() {
-	*x = SetBackupPolicyRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetBackupPolicyRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetBackupPolicyRequest) ProtoMessage() {}
-
-func (x *SetBackupPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetBackupPolicyRequest.ProtoReflect.Descriptor instead.
-func (*SetBackupPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *SetBackupPolicyRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetBackupPolicyRequest) GetSpec() *BackupPolicySpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetBackupPolicyRequest) GetUpdateMask() *fieldmaskpb.FieldMask {
-	if x != nil {
-		return x.UpdateMask
-	}
-	return nil
-}
-
-func (x *SetBackupPolicyRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type SetBackupPolicyResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Policy        *BackupPolicyView      `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetBackupPolicyResponse) Reset() {
-	*x = SetBackupPolicyResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[21]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetBackupPolicyResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetBackupPolicyResponse) ProtoMessage() {}
-
-func (x *SetBackupPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[21]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetBackupPolicyResponse.ProtoReflect.Descriptor instead.
-func (*SetBackupPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{21}
-}
-
-func (x *SetBackupPolicyResponse) GetPolicy() *BackupPolicyView {
-	if x != nil {
-		return x.Policy
-	}
-	return nil
-}
-
-type RemoveBackupPolicyRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// If set, the call fails if a user has changed the record since this revision.
-	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveBackupPolicyRequest) Reset() {
-	*x = RemoveBackupPolicyRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[22]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveBackupPolicyRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveBackupPolicyRequest) ProtoMessage() {}
-
-func (x *RemoveBackupPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[22]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveBackupPolicyRequest.ProtoReflect.Descriptor instead.
-func (*RemoveBackupPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{22}
-}
-
-func (x *RemoveBackupPolicyRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveBackupPolicyRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type RemoveBackupPolicyResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveBackupPolicyResponse) Reset() {
-	*x = RemoveBackupPolicyResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[23]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveBackupPolicyResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveBackupPolicyResponse) ProtoMessage() {}
-
-func (x *RemoveBackupPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[23]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveBackupPolicyResponse.ProtoReflect.Descriptor instead.
-func (*RemoveBackupPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{23}
 }
 
 type RunBackupPolicyRequest struct {
@@ -1335,7 +806,7 @@ type RunBackupPolicyRequest struct {
 
 func (x *RunBackupPolicyRequest) Reset() {
 	*x = RunBackupPolicyRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[24]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1347,7 +818,7 @@ func (x *RunBackupPolicyRequest) String() string {
 func (*RunBackupPolicyRequest) ProtoMessage() {}
 
 func (x *RunBackupPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[24]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1360,7 +831,7 @@ func (x *RunBackupPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunBackupPolicyRequest.ProtoReflect.Descriptor instead.
 func (*RunBackupPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RunBackupPolicyRequest) GetName() string {
@@ -1379,7 +850,7 @@ type RunBackupPolicyResponse struct {
 
 func (x *RunBackupPolicyResponse) Reset() {
 	*x = RunBackupPolicyResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[25]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1391,7 +862,7 @@ func (x *RunBackupPolicyResponse) String() string {
 func (*RunBackupPolicyResponse) ProtoMessage() {}
 
 func (x *RunBackupPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[25]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1404,7 +875,7 @@ func (x *RunBackupPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunBackupPolicyResponse.ProtoReflect.Descriptor instead.
 func (*RunBackupPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RunBackupPolicyResponse) GetJobs() []*BackupJob {
@@ -1429,7 +900,7 @@ type BackupView struct {
 
 func (x *BackupView) Reset() {
 	*x = BackupView{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[26]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1441,7 +912,7 @@ func (x *BackupView) String() string {
 func (*BackupView) ProtoMessage() {}
 
 func (x *BackupView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[26]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1454,7 +925,7 @@ func (x *BackupView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupView.ProtoReflect.Descriptor instead.
 func (*BackupView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *BackupView) GetBackup() *Backup {
@@ -1502,7 +973,7 @@ type CreateBackupRequest struct {
 
 func (x *CreateBackupRequest) Reset() {
 	*x = CreateBackupRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[27]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1514,7 +985,7 @@ func (x *CreateBackupRequest) String() string {
 func (*CreateBackupRequest) ProtoMessage() {}
 
 func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[27]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1527,7 +998,7 @@ func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupRequest.ProtoReflect.Descriptor instead.
 func (*CreateBackupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CreateBackupRequest) GetName() string {
@@ -1574,7 +1045,7 @@ type CreateBackupResponse struct {
 
 func (x *CreateBackupResponse) Reset() {
 	*x = CreateBackupResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[28]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1057,7 @@ func (x *CreateBackupResponse) String() string {
 func (*CreateBackupResponse) ProtoMessage() {}
 
 func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[28]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1070,7 @@ func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupResponse.ProtoReflect.Descriptor instead.
 func (*CreateBackupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CreateBackupResponse) GetJob() *BackupJob {
@@ -1626,7 +1097,7 @@ type ListBackupsRequest struct {
 
 func (x *ListBackupsRequest) Reset() {
 	*x = ListBackupsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[29]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1638,7 +1109,7 @@ func (x *ListBackupsRequest) String() string {
 func (*ListBackupsRequest) ProtoMessage() {}
 
 func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[29]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1651,7 +1122,7 @@ func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListBackupsRequest) GetPageSize() uint32 {
@@ -1702,7 +1173,7 @@ type ListBackupsResponse struct {
 
 func (x *ListBackupsResponse) Reset() {
 	*x = ListBackupsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[30]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1714,7 +1185,7 @@ func (x *ListBackupsResponse) String() string {
 func (*ListBackupsResponse) ProtoMessage() {}
 
 func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[30]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1727,7 +1198,7 @@ func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListBackupsResponse) GetBackups() []*BackupView {
@@ -1763,7 +1234,7 @@ type GetBackupRequest struct {
 
 func (x *GetBackupRequest) Reset() {
 	*x = GetBackupRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[31]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1775,7 +1246,7 @@ func (x *GetBackupRequest) String() string {
 func (*GetBackupRequest) ProtoMessage() {}
 
 func (x *GetBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[31]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1788,7 +1259,7 @@ func (x *GetBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{31}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetBackupRequest) GetName() string {
@@ -1814,7 +1285,7 @@ type GetBackupResponse struct {
 
 func (x *GetBackupResponse) Reset() {
 	*x = GetBackupResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[32]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1826,7 +1297,7 @@ func (x *GetBackupResponse) String() string {
 func (*GetBackupResponse) ProtoMessage() {}
 
 func (x *GetBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[32]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1839,7 +1310,7 @@ func (x *GetBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupResponse.ProtoReflect.Descriptor instead.
 func (*GetBackupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{32}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetBackupResponse) GetBackup() *BackupView {
@@ -1861,7 +1332,7 @@ type RemoveBackupRequest struct {
 
 func (x *RemoveBackupRequest) Reset() {
 	*x = RemoveBackupRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[33]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1873,7 +1344,7 @@ func (x *RemoveBackupRequest) String() string {
 func (*RemoveBackupRequest) ProtoMessage() {}
 
 func (x *RemoveBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[33]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1886,7 +1357,7 @@ func (x *RemoveBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveBackupRequest.ProtoReflect.Descriptor instead.
 func (*RemoveBackupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{33}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RemoveBackupRequest) GetName() string {
@@ -1911,7 +1382,7 @@ type RemoveBackupResponse struct {
 
 func (x *RemoveBackupResponse) Reset() {
 	*x = RemoveBackupResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[34]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1923,7 +1394,7 @@ func (x *RemoveBackupResponse) String() string {
 func (*RemoveBackupResponse) ProtoMessage() {}
 
 func (x *RemoveBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[34]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1936,7 +1407,7 @@ func (x *RemoveBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveBackupResponse.ProtoReflect.Descriptor instead.
 func (*RemoveBackupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{34}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{24}
 }
 
 type RestoreBackupRequest struct {
@@ -1954,7 +1425,7 @@ type RestoreBackupRequest struct {
 
 func (x *RestoreBackupRequest) Reset() {
 	*x = RestoreBackupRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[35]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1966,7 +1437,7 @@ func (x *RestoreBackupRequest) String() string {
 func (*RestoreBackupRequest) ProtoMessage() {}
 
 func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[35]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1979,7 +1450,7 @@ func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupRequest.ProtoReflect.Descriptor instead.
 func (*RestoreBackupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{35}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RestoreBackupRequest) GetName() string {
@@ -2019,7 +1490,7 @@ type RestoreBackupResponse struct {
 
 func (x *RestoreBackupResponse) Reset() {
 	*x = RestoreBackupResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[36]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2031,7 +1502,7 @@ func (x *RestoreBackupResponse) String() string {
 func (*RestoreBackupResponse) ProtoMessage() {}
 
 func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[36]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2044,7 +1515,7 @@ func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupResponse.ProtoReflect.Descriptor instead.
 func (*RestoreBackupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{36}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RestoreBackupResponse) GetJob() *BackupJob {
@@ -2066,7 +1537,7 @@ type VerifyBackupsRequest struct {
 
 func (x *VerifyBackupsRequest) Reset() {
 	*x = VerifyBackupsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[37]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2078,7 +1549,7 @@ func (x *VerifyBackupsRequest) String() string {
 func (*VerifyBackupsRequest) ProtoMessage() {}
 
 func (x *VerifyBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[37]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2091,7 +1562,7 @@ func (x *VerifyBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupsRequest.ProtoReflect.Descriptor instead.
 func (*VerifyBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{37}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *VerifyBackupsRequest) GetName() string {
@@ -2117,7 +1588,7 @@ type VerifyBackupsResponse struct {
 
 func (x *VerifyBackupsResponse) Reset() {
 	*x = VerifyBackupsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[38]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2129,7 +1600,7 @@ func (x *VerifyBackupsResponse) String() string {
 func (*VerifyBackupsResponse) ProtoMessage() {}
 
 func (x *VerifyBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[38]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2142,7 +1613,7 @@ func (x *VerifyBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupsResponse.ProtoReflect.Descriptor instead.
 func (*VerifyBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{38}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *VerifyBackupsResponse) GetJob() *BackupJob {
@@ -2163,7 +1634,7 @@ type PruneBackupsRequest struct {
 
 func (x *PruneBackupsRequest) Reset() {
 	*x = PruneBackupsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[39]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2175,7 +1646,7 @@ func (x *PruneBackupsRequest) String() string {
 func (*PruneBackupsRequest) ProtoMessage() {}
 
 func (x *PruneBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[39]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2188,7 +1659,7 @@ func (x *PruneBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneBackupsRequest.ProtoReflect.Descriptor instead.
 func (*PruneBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{39}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PruneBackupsRequest) GetTarget() string {
@@ -2214,7 +1685,7 @@ type PruneBackupsResponse struct {
 
 func (x *PruneBackupsResponse) Reset() {
 	*x = PruneBackupsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[40]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2226,7 +1697,7 @@ func (x *PruneBackupsResponse) String() string {
 func (*PruneBackupsResponse) ProtoMessage() {}
 
 func (x *PruneBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[40]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2239,7 +1710,7 @@ func (x *PruneBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneBackupsResponse.ProtoReflect.Descriptor instead.
 func (*PruneBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{40}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PruneBackupsResponse) GetJob() *BackupJob {
@@ -2274,7 +1745,7 @@ type RecoverBackupsRequest struct {
 
 func (x *RecoverBackupsRequest) Reset() {
 	*x = RecoverBackupsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[41]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2286,7 +1757,7 @@ func (x *RecoverBackupsRequest) String() string {
 func (*RecoverBackupsRequest) ProtoMessage() {}
 
 func (x *RecoverBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[41]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2299,7 +1770,7 @@ func (x *RecoverBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverBackupsRequest.ProtoReflect.Descriptor instead.
 func (*RecoverBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{41}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RecoverBackupsRequest) GetTarget() string {
@@ -2367,7 +1838,7 @@ type RecoverBackupsResponse struct {
 
 func (x *RecoverBackupsResponse) Reset() {
 	*x = RecoverBackupsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[42]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2379,7 +1850,7 @@ func (x *RecoverBackupsResponse) String() string {
 func (*RecoverBackupsResponse) ProtoMessage() {}
 
 func (x *RecoverBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[42]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2392,7 +1863,7 @@ func (x *RecoverBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverBackupsResponse.ProtoReflect.Descriptor instead.
 func (*RecoverBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{42}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RecoverBackupsResponse) GetJob() *BackupJob {
@@ -2414,7 +1885,7 @@ type BackupFile struct {
 
 func (x *BackupFile) Reset() {
 	*x = BackupFile{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[43]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2426,7 +1897,7 @@ func (x *BackupFile) String() string {
 func (*BackupFile) ProtoMessage() {}
 
 func (x *BackupFile) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[43]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2439,7 +1910,7 @@ func (x *BackupFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupFile.ProtoReflect.Descriptor instead.
 func (*BackupFile) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{43}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *BackupFile) GetName() string {
@@ -2486,7 +1957,7 @@ type ListBackupFilesRequest struct {
 
 func (x *ListBackupFilesRequest) Reset() {
 	*x = ListBackupFilesRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[44]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2498,7 +1969,7 @@ func (x *ListBackupFilesRequest) String() string {
 func (*ListBackupFilesRequest) ProtoMessage() {}
 
 func (x *ListBackupFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[44]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2511,7 +1982,7 @@ func (x *ListBackupFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupFilesRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupFilesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{44}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListBackupFilesRequest) GetName() string {
@@ -2556,7 +2027,7 @@ type ListBackupFilesResponse struct {
 
 func (x *ListBackupFilesResponse) Reset() {
 	*x = ListBackupFilesResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[45]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2039,7 @@ func (x *ListBackupFilesResponse) String() string {
 func (*ListBackupFilesResponse) ProtoMessage() {}
 
 func (x *ListBackupFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[45]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2052,7 @@ func (x *ListBackupFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupFilesResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupFilesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{45}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListBackupFilesResponse) GetFiles() []*BackupFile {
@@ -2627,7 +2098,7 @@ type ExtractBackupFileRequest struct {
 
 func (x *ExtractBackupFileRequest) Reset() {
 	*x = ExtractBackupFileRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[46]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2639,7 +2110,7 @@ func (x *ExtractBackupFileRequest) String() string {
 func (*ExtractBackupFileRequest) ProtoMessage() {}
 
 func (x *ExtractBackupFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[46]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2652,7 +2123,7 @@ func (x *ExtractBackupFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtractBackupFileRequest.ProtoReflect.Descriptor instead.
 func (*ExtractBackupFileRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{46}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ExtractBackupFileRequest) GetName() string {
@@ -2695,7 +2166,7 @@ type ExtractBackupFileResponse struct {
 
 func (x *ExtractBackupFileResponse) Reset() {
 	*x = ExtractBackupFileResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[47]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2707,7 +2178,7 @@ func (x *ExtractBackupFileResponse) String() string {
 func (*ExtractBackupFileResponse) ProtoMessage() {}
 
 func (x *ExtractBackupFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[47]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2720,7 +2191,7 @@ func (x *ExtractBackupFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtractBackupFileResponse.ProtoReflect.Descriptor instead.
 func (*ExtractBackupFileResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{47}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ExtractBackupFileResponse) GetFile() *BackupFile {
@@ -2757,7 +2228,7 @@ type ListBackupJobsRequest struct {
 
 func (x *ListBackupJobsRequest) Reset() {
 	*x = ListBackupJobsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[48]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2769,7 +2240,7 @@ func (x *ListBackupJobsRequest) String() string {
 func (*ListBackupJobsRequest) ProtoMessage() {}
 
 func (x *ListBackupJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[48]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2782,7 +2253,7 @@ func (x *ListBackupJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupJobsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{48}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListBackupJobsRequest) GetPageSize() uint32 {
@@ -2817,7 +2288,7 @@ type ListBackupJobsResponse struct {
 
 func (x *ListBackupJobsResponse) Reset() {
 	*x = ListBackupJobsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[49]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2829,7 +2300,7 @@ func (x *ListBackupJobsResponse) String() string {
 func (*ListBackupJobsResponse) ProtoMessage() {}
 
 func (x *ListBackupJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[49]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2842,7 +2313,7 @@ func (x *ListBackupJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupJobsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{49}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListBackupJobsResponse) GetJobs() []*BackupJob {
@@ -2868,7 +2339,7 @@ type GetBackupJobRequest struct {
 
 func (x *GetBackupJobRequest) Reset() {
 	*x = GetBackupJobRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[50]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2880,7 +2351,7 @@ func (x *GetBackupJobRequest) String() string {
 func (*GetBackupJobRequest) ProtoMessage() {}
 
 func (x *GetBackupJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[50]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2893,7 +2364,7 @@ func (x *GetBackupJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupJobRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupJobRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{50}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetBackupJobRequest) GetName() string {
@@ -2912,7 +2383,7 @@ type GetBackupJobResponse struct {
 
 func (x *GetBackupJobResponse) Reset() {
 	*x = GetBackupJobResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[51]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2924,7 +2395,7 @@ func (x *GetBackupJobResponse) String() string {
 func (*GetBackupJobResponse) ProtoMessage() {}
 
 func (x *GetBackupJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[51]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2937,7 +2408,7 @@ func (x *GetBackupJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupJobResponse.ProtoReflect.Descriptor instead.
 func (*GetBackupJobResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{51}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetBackupJobResponse) GetJob() *BackupJob {
@@ -2956,7 +2427,7 @@ type WatchBackupJobRequest struct {
 
 func (x *WatchBackupJobRequest) Reset() {
 	*x = WatchBackupJobRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[52]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2968,7 +2439,7 @@ func (x *WatchBackupJobRequest) String() string {
 func (*WatchBackupJobRequest) ProtoMessage() {}
 
 func (x *WatchBackupJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[52]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2981,7 +2452,7 @@ func (x *WatchBackupJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchBackupJobRequest.ProtoReflect.Descriptor instead.
 func (*WatchBackupJobRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{52}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *WatchBackupJobRequest) GetName() string {
@@ -3000,7 +2471,7 @@ type WatchBackupJobResponse struct {
 
 func (x *WatchBackupJobResponse) Reset() {
 	*x = WatchBackupJobResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[53]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3012,7 +2483,7 @@ func (x *WatchBackupJobResponse) String() string {
 func (*WatchBackupJobResponse) ProtoMessage() {}
 
 func (x *WatchBackupJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[53]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3025,7 +2496,7 @@ func (x *WatchBackupJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchBackupJobResponse.ProtoReflect.Descriptor instead.
 func (*WatchBackupJobResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{53}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *WatchBackupJobResponse) GetJob() *BackupJob {
@@ -3044,7 +2515,7 @@ type CancelBackupJobRequest struct {
 
 func (x *CancelBackupJobRequest) Reset() {
 	*x = CancelBackupJobRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[54]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3056,7 +2527,7 @@ func (x *CancelBackupJobRequest) String() string {
 func (*CancelBackupJobRequest) ProtoMessage() {}
 
 func (x *CancelBackupJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[54]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3069,7 +2540,7 @@ func (x *CancelBackupJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelBackupJobRequest.ProtoReflect.Descriptor instead.
 func (*CancelBackupJobRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{54}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CancelBackupJobRequest) GetName() string {
@@ -3088,7 +2559,7 @@ type CancelBackupJobResponse struct {
 
 func (x *CancelBackupJobResponse) Reset() {
 	*x = CancelBackupJobResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[55]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3100,7 +2571,7 @@ func (x *CancelBackupJobResponse) String() string {
 func (*CancelBackupJobResponse) ProtoMessage() {}
 
 func (x *CancelBackupJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[55]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3113,7 +2584,7 @@ func (x *CancelBackupJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelBackupJobResponse.ProtoReflect.Descriptor instead.
 func (*CancelBackupJobResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{55}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CancelBackupJobResponse) GetJob() *BackupJob {
@@ -3138,7 +2609,7 @@ type MapSnapshotRequest struct {
 
 func (x *MapSnapshotRequest) Reset() {
 	*x = MapSnapshotRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[56]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3150,7 +2621,7 @@ func (x *MapSnapshotRequest) String() string {
 func (*MapSnapshotRequest) ProtoMessage() {}
 
 func (x *MapSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[56]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3163,7 +2634,7 @@ func (x *MapSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*MapSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{56}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MapSnapshotRequest) GetVolumeId() string {
@@ -3218,7 +2689,7 @@ type MapSnapshotResponse struct {
 
 func (x *MapSnapshotResponse) Reset() {
 	*x = MapSnapshotResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[57]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +2701,7 @@ func (x *MapSnapshotResponse) String() string {
 func (*MapSnapshotResponse) ProtoMessage() {}
 
 func (x *MapSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[57]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +2714,7 @@ func (x *MapSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*MapSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{57}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *MapSnapshotResponse) GetBitmap() []byte {
@@ -3266,7 +2737,7 @@ type ReadSnapshotRequest struct {
 
 func (x *ReadSnapshotRequest) Reset() {
 	*x = ReadSnapshotRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[58]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3278,7 +2749,7 @@ func (x *ReadSnapshotRequest) String() string {
 func (*ReadSnapshotRequest) ProtoMessage() {}
 
 func (x *ReadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[58]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3291,7 +2762,7 @@ func (x *ReadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*ReadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{58}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReadSnapshotRequest) GetVolumeId() string {
@@ -3338,7 +2809,7 @@ type ReadSnapshotResponse struct {
 
 func (x *ReadSnapshotResponse) Reset() {
 	*x = ReadSnapshotResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[59]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3350,7 +2821,7 @@ func (x *ReadSnapshotResponse) String() string {
 func (*ReadSnapshotResponse) ProtoMessage() {}
 
 func (x *ReadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[59]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3363,7 +2834,7 @@ func (x *ReadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*ReadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{59}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReadSnapshotResponse) GetData() []byte {
@@ -3384,7 +2855,7 @@ type MapRestoreRequest struct {
 
 func (x *MapRestoreRequest) Reset() {
 	*x = MapRestoreRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[60]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3396,7 +2867,7 @@ func (x *MapRestoreRequest) String() string {
 func (*MapRestoreRequest) ProtoMessage() {}
 
 func (x *MapRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[60]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3409,7 +2880,7 @@ func (x *MapRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapRestoreRequest.ProtoReflect.Descriptor instead.
 func (*MapRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{60}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *MapRestoreRequest) GetVolumeId() string {
@@ -3443,7 +2914,7 @@ type MapRestoreResponse struct {
 
 func (x *MapRestoreResponse) Reset() {
 	*x = MapRestoreResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[61]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3455,7 +2926,7 @@ func (x *MapRestoreResponse) String() string {
 func (*MapRestoreResponse) ProtoMessage() {}
 
 func (x *MapRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[61]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3468,7 +2939,7 @@ func (x *MapRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapRestoreResponse.ProtoReflect.Descriptor instead.
 func (*MapRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{61}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MapRestoreResponse) GetBitmap() []byte {
@@ -3488,7 +2959,7 @@ type ReadRestoreRequest struct {
 
 func (x *ReadRestoreRequest) Reset() {
 	*x = ReadRestoreRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[62]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3500,7 +2971,7 @@ func (x *ReadRestoreRequest) String() string {
 func (*ReadRestoreRequest) ProtoMessage() {}
 
 func (x *ReadRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[62]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3513,7 +2984,7 @@ func (x *ReadRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRestoreRequest.ProtoReflect.Descriptor instead.
 func (*ReadRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{62}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReadRestoreRequest) GetVolumeId() string {
@@ -3539,7 +3010,7 @@ type ReadRestoreResponse struct {
 
 func (x *ReadRestoreResponse) Reset() {
 	*x = ReadRestoreResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[63]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3551,7 +3022,7 @@ func (x *ReadRestoreResponse) String() string {
 func (*ReadRestoreResponse) ProtoMessage() {}
 
 func (x *ReadRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[63]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3564,7 +3035,7 @@ func (x *ReadRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRestoreResponse.ProtoReflect.Descriptor instead.
 func (*ReadRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{63}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReadRestoreResponse) GetData() []byte {
@@ -3620,46 +3091,14 @@ const file_argon_v1_backup_service_proto_rawDesc = "" +
 	"\x19RemoveBackupTargetRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"\x1c\n" +
-	"\x1aRemoveBackupTargetResponse\"\xaf\x01\n" +
-	"\x10BackupPolicyView\x12.\n" +
-	"\x06policy\x18\x01 \x01(\v2\x16.argon.v1.BackupPolicyR\x06policy\x124\n" +
-	"\bsubjects\x18\x02 \x03(\v2\x18.argon.v1.BackupCoverageR\bsubjects\x125\n" +
-	"\bnext_run\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\anextRun\"\x9c\x01\n" +
-	"\x0eBackupCoverage\x121\n" +
-	"\asubject\x18\x01 \x01(\v2\x17.argon.v1.BackupSubjectR\asubject\x12=\n" +
-	"\flast_success\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vlastSuccess\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"_\n" +
-	"\x19CreateBackupPolicyRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupPolicySpecR\x04spec\"P\n" +
-	"\x1aCreateBackupPolicyResponse\x122\n" +
-	"\x06policy\x18\x01 \x01(\v2\x1a.argon.v1.BackupPolicyViewR\x06policy\"x\n" +
-	"\x19ListBackupPoliciesRequest\x12\x1b\n" +
+	"\x1aRemoveBackupTargetResponse\"Z\n" +
+	"\x1cListUncoveredSubjectsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\x12\x1f\n" +
-	"\vname_prefix\x18\x03 \x01(\tR\n" +
-	"namePrefix\"\xb3\x01\n" +
-	"\x1aListBackupPoliciesResponse\x126\n" +
-	"\bpolicies\x18\x01 \x03(\v2\x1a.argon.v1.BackupPolicyViewR\bpolicies\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x125\n" +
-	"\tuncovered\x18\x03 \x03(\v2\x17.argon.v1.BackupSubjectR\tuncovered\",\n" +
-	"\x16GetBackupPolicyRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"M\n" +
-	"\x17GetBackupPolicyResponse\x122\n" +
-	"\x06policy\x18\x01 \x01(\v2\x1a.argon.v1.BackupPolicyViewR\x06policy\"\xb5\x01\n" +
-	"\x16SetBackupPolicyRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupPolicySpecR\x04spec\x12;\n" +
-	"\vupdate_mask\x18\x03 \x01(\v2\x1a.google.protobuf.FieldMaskR\n" +
-	"updateMask\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x03R\brevision\"M\n" +
-	"\x17SetBackupPolicyResponse\x122\n" +
-	"\x06policy\x18\x01 \x01(\v2\x1a.argon.v1.BackupPolicyViewR\x06policy\"K\n" +
-	"\x19RemoveBackupPolicyRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\x1c\n" +
-	"\x1aRemoveBackupPolicyResponse\",\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"|\n" +
+	"\x1dListUncoveredSubjectsResponse\x123\n" +
+	"\bsubjects\x18\x01 \x03(\v2\x17.argon.v1.BackupSubjectR\bsubjects\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\",\n" +
 	"\x16RunBackupPolicyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"B\n" +
 	"\x17RunBackupPolicyResponse\x12'\n" +
@@ -3806,7 +3245,7 @@ const file_argon_v1_backup_service_proto_rawDesc = "" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\")\n" +
 	"\x13ReadRestoreResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data2\x9d\x1a\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data2\xc1\x16\n" +
 	"\rBackupService\x12y\n" +
 	"\x11GenerateBackupKey\x12\".argon.v1.GenerateBackupKeyRequest\x1a#.argon.v1.GenerateBackupKeyResponse\"\x1b\x8a\xb5\x18\x17\n" +
 	"\rbackup-target\x10\x01\x18\x018\x02@\x04\x12|\n" +
@@ -3819,19 +3258,11 @@ const file_argon_v1_backup_service_proto_rawDesc = "" +
 	"\x0fSetBackupTarget\x12 .argon.v1.SetBackupTargetRequest\x1a!.argon.v1.SetBackupTargetResponse\"\x1b\x8a\xb5\x18\x17\n" +
 	"\rbackup-target\x10\a\x18\x018\x02@\x04\x12|\n" +
 	"\x12RemoveBackupTarget\x12#.argon.v1.RemoveBackupTargetRequest\x1a$.argon.v1.RemoveBackupTargetResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-target\x10\b\x18\x018\x02@\x04\x12|\n" +
-	"\x12CreateBackupPolicy\x12#.argon.v1.CreateBackupPolicyRequest\x1a$.argon.v1.CreateBackupPolicyResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-policy\x10\x06\x18\x018\x02@\x04\x12|\n" +
-	"\x12ListBackupPolicies\x12#.argon.v1.ListBackupPoliciesRequest\x1a$.argon.v1.ListBackupPoliciesResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-policy\x10\x01\x18\x018\x02@\x01\x12s\n" +
-	"\x0fGetBackupPolicy\x12 .argon.v1.GetBackupPolicyRequest\x1a!.argon.v1.GetBackupPolicyResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-policy\x10\x01\x18\x018\x02@\x01\x12s\n" +
-	"\x0fSetBackupPolicy\x12 .argon.v1.SetBackupPolicyRequest\x1a!.argon.v1.SetBackupPolicyResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-policy\x10\a\x18\x018\x02@\x04\x12|\n" +
-	"\x12RemoveBackupPolicy\x12#.argon.v1.RemoveBackupPolicyRequest\x1a$.argon.v1.RemoveBackupPolicyResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-policy\x10\b\x18\x018\x02@\x04\x12s\n" +
+	"\rbackup-target\x10\b\x18\x018\x02@\x04\x12s\n" +
 	"\x0fRunBackupPolicy\x12 .argon.v1.RunBackupPolicyRequest\x1a!.argon.v1.RunBackupPolicyResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-policy\x10\x05\x18\x018\x02@\x04\x12c\n" +
+	"\rbackup-policy\x10\x05\x18\x018\x02@\x04\x12\x85\x01\n" +
+	"\x15ListUncoveredSubjects\x12&.argon.v1.ListUncoveredSubjectsRequest\x1a'.argon.v1.ListUncoveredSubjectsResponse\"\x1b\x8a\xb5\x18\x17\n" +
+	"\rbackup-policy\x10\x01\x18\x018\x02@\x01\x12c\n" +
 	"\fCreateBackup\x12\x1d.argon.v1.CreateBackupRequest\x1a\x1e.argon.v1.CreateBackupResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06backup\x10\x06\x18\x018\x01@\x03\x12`\n" +
 	"\vListBackups\x12\x1c.argon.v1.ListBackupsRequest\x1a\x1d.argon.v1.ListBackupsResponse\"\x14\x8a\xb5\x18\x10\n" +
@@ -3886,192 +3317,160 @@ func file_argon_v1_backup_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_backup_service_proto_rawDescData
 }
 
-var file_argon_v1_backup_service_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_argon_v1_backup_service_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_argon_v1_backup_service_proto_goTypes = []any{
-	(*GenerateBackupKeyRequest)(nil),   // 0: argon.v1.GenerateBackupKeyRequest
-	(*GenerateBackupKeyResponse)(nil),  // 1: argon.v1.GenerateBackupKeyResponse
-	(*CreateBackupTargetRequest)(nil),  // 2: argon.v1.CreateBackupTargetRequest
-	(*CreateBackupTargetResponse)(nil), // 3: argon.v1.CreateBackupTargetResponse
-	(*ListBackupTargetsRequest)(nil),   // 4: argon.v1.ListBackupTargetsRequest
-	(*ListBackupTargetsResponse)(nil),  // 5: argon.v1.ListBackupTargetsResponse
-	(*GetBackupTargetRequest)(nil),     // 6: argon.v1.GetBackupTargetRequest
-	(*GetBackupTargetResponse)(nil),    // 7: argon.v1.GetBackupTargetResponse
-	(*SetBackupTargetRequest)(nil),     // 8: argon.v1.SetBackupTargetRequest
-	(*SetBackupTargetResponse)(nil),    // 9: argon.v1.SetBackupTargetResponse
-	(*RemoveBackupTargetRequest)(nil),  // 10: argon.v1.RemoveBackupTargetRequest
-	(*RemoveBackupTargetResponse)(nil), // 11: argon.v1.RemoveBackupTargetResponse
-	(*BackupPolicyView)(nil),           // 12: argon.v1.BackupPolicyView
-	(*BackupCoverage)(nil),             // 13: argon.v1.BackupCoverage
-	(*CreateBackupPolicyRequest)(nil),  // 14: argon.v1.CreateBackupPolicyRequest
-	(*CreateBackupPolicyResponse)(nil), // 15: argon.v1.CreateBackupPolicyResponse
-	(*ListBackupPoliciesRequest)(nil),  // 16: argon.v1.ListBackupPoliciesRequest
-	(*ListBackupPoliciesResponse)(nil), // 17: argon.v1.ListBackupPoliciesResponse
-	(*GetBackupPolicyRequest)(nil),     // 18: argon.v1.GetBackupPolicyRequest
-	(*GetBackupPolicyResponse)(nil),    // 19: argon.v1.GetBackupPolicyResponse
-	(*SetBackupPolicyRequest)(nil),     // 20: argon.v1.SetBackupPolicyRequest
-	(*SetBackupPolicyResponse)(nil),    // 21: argon.v1.SetBackupPolicyResponse
-	(*RemoveBackupPolicyRequest)(nil),  // 22: argon.v1.RemoveBackupPolicyRequest
-	(*RemoveBackupPolicyResponse)(nil), // 23: argon.v1.RemoveBackupPolicyResponse
-	(*RunBackupPolicyRequest)(nil),     // 24: argon.v1.RunBackupPolicyRequest
-	(*RunBackupPolicyResponse)(nil),    // 25: argon.v1.RunBackupPolicyResponse
-	(*BackupView)(nil),                 // 26: argon.v1.BackupView
-	(*CreateBackupRequest)(nil),        // 27: argon.v1.CreateBackupRequest
-	(*CreateBackupResponse)(nil),       // 28: argon.v1.CreateBackupResponse
-	(*ListBackupsRequest)(nil),         // 29: argon.v1.ListBackupsRequest
-	(*ListBackupsResponse)(nil),        // 30: argon.v1.ListBackupsResponse
-	(*GetBackupRequest)(nil),           // 31: argon.v1.GetBackupRequest
-	(*GetBackupResponse)(nil),          // 32: argon.v1.GetBackupResponse
-	(*RemoveBackupRequest)(nil),        // 33: argon.v1.RemoveBackupRequest
-	(*RemoveBackupResponse)(nil),       // 34: argon.v1.RemoveBackupResponse
-	(*RestoreBackupRequest)(nil),       // 35: argon.v1.RestoreBackupRequest
-	(*RestoreBackupResponse)(nil),      // 36: argon.v1.RestoreBackupResponse
-	(*VerifyBackupsRequest)(nil),       // 37: argon.v1.VerifyBackupsRequest
-	(*VerifyBackupsResponse)(nil),      // 38: argon.v1.VerifyBackupsResponse
-	(*PruneBackupsRequest)(nil),        // 39: argon.v1.PruneBackupsRequest
-	(*PruneBackupsResponse)(nil),       // 40: argon.v1.PruneBackupsResponse
-	(*RecoverBackupsRequest)(nil),      // 41: argon.v1.RecoverBackupsRequest
-	(*RecoverBackupsResponse)(nil),     // 42: argon.v1.RecoverBackupsResponse
-	(*BackupFile)(nil),                 // 43: argon.v1.BackupFile
-	(*ListBackupFilesRequest)(nil),     // 44: argon.v1.ListBackupFilesRequest
-	(*ListBackupFilesResponse)(nil),    // 45: argon.v1.ListBackupFilesResponse
-	(*ExtractBackupFileRequest)(nil),   // 46: argon.v1.ExtractBackupFileRequest
-	(*ExtractBackupFileResponse)(nil),  // 47: argon.v1.ExtractBackupFileResponse
-	(*ListBackupJobsRequest)(nil),      // 48: argon.v1.ListBackupJobsRequest
-	(*ListBackupJobsResponse)(nil),     // 49: argon.v1.ListBackupJobsResponse
-	(*GetBackupJobRequest)(nil),        // 50: argon.v1.GetBackupJobRequest
-	(*GetBackupJobResponse)(nil),       // 51: argon.v1.GetBackupJobResponse
-	(*WatchBackupJobRequest)(nil),      // 52: argon.v1.WatchBackupJobRequest
-	(*WatchBackupJobResponse)(nil),     // 53: argon.v1.WatchBackupJobResponse
-	(*CancelBackupJobRequest)(nil),     // 54: argon.v1.CancelBackupJobRequest
-	(*CancelBackupJobResponse)(nil),    // 55: argon.v1.CancelBackupJobResponse
-	(*MapSnapshotRequest)(nil),         // 56: argon.v1.MapSnapshotRequest
-	(*MapSnapshotResponse)(nil),        // 57: argon.v1.MapSnapshotResponse
-	(*ReadSnapshotRequest)(nil),        // 58: argon.v1.ReadSnapshotRequest
-	(*ReadSnapshotResponse)(nil),       // 59: argon.v1.ReadSnapshotResponse
-	(*MapRestoreRequest)(nil),          // 60: argon.v1.MapRestoreRequest
-	(*MapRestoreResponse)(nil),         // 61: argon.v1.MapRestoreResponse
-	(*ReadRestoreRequest)(nil),         // 62: argon.v1.ReadRestoreRequest
-	(*ReadRestoreResponse)(nil),        // 63: argon.v1.ReadRestoreResponse
-	(*BackupTargetSpec)(nil),           // 64: argon.v1.BackupTargetSpec
-	(*BackupTarget)(nil),               // 65: argon.v1.BackupTarget
-	(*fieldmaskpb.FieldMask)(nil),      // 66: google.protobuf.FieldMask
-	(*BackupPolicy)(nil),               // 67: argon.v1.BackupPolicy
-	(*timestamppb.Timestamp)(nil),      // 68: google.protobuf.Timestamp
-	(*BackupSubject)(nil),              // 69: argon.v1.BackupSubject
-	(*BackupPolicySpec)(nil),           // 70: argon.v1.BackupPolicySpec
-	(*BackupJob)(nil),                  // 71: argon.v1.BackupJob
-	(*Backup)(nil),                     // 72: argon.v1.Backup
-	(*RestoreOptions)(nil),             // 73: argon.v1.RestoreOptions
-	(*durationpb.Duration)(nil),        // 74: google.protobuf.Duration
-	(BackupJobState)(0),                // 75: argon.v1.BackupJobState
+	(*GenerateBackupKeyRequest)(nil),      // 0: argon.v1.GenerateBackupKeyRequest
+	(*GenerateBackupKeyResponse)(nil),     // 1: argon.v1.GenerateBackupKeyResponse
+	(*CreateBackupTargetRequest)(nil),     // 2: argon.v1.CreateBackupTargetRequest
+	(*CreateBackupTargetResponse)(nil),    // 3: argon.v1.CreateBackupTargetResponse
+	(*ListBackupTargetsRequest)(nil),      // 4: argon.v1.ListBackupTargetsRequest
+	(*ListBackupTargetsResponse)(nil),     // 5: argon.v1.ListBackupTargetsResponse
+	(*GetBackupTargetRequest)(nil),        // 6: argon.v1.GetBackupTargetRequest
+	(*GetBackupTargetResponse)(nil),       // 7: argon.v1.GetBackupTargetResponse
+	(*SetBackupTargetRequest)(nil),        // 8: argon.v1.SetBackupTargetRequest
+	(*SetBackupTargetResponse)(nil),       // 9: argon.v1.SetBackupTargetResponse
+	(*RemoveBackupTargetRequest)(nil),     // 10: argon.v1.RemoveBackupTargetRequest
+	(*RemoveBackupTargetResponse)(nil),    // 11: argon.v1.RemoveBackupTargetResponse
+	(*ListUncoveredSubjectsRequest)(nil),  // 12: argon.v1.ListUncoveredSubjectsRequest
+	(*ListUncoveredSubjectsResponse)(nil), // 13: argon.v1.ListUncoveredSubjectsResponse
+	(*RunBackupPolicyRequest)(nil),        // 14: argon.v1.RunBackupPolicyRequest
+	(*RunBackupPolicyResponse)(nil),       // 15: argon.v1.RunBackupPolicyResponse
+	(*BackupView)(nil),                    // 16: argon.v1.BackupView
+	(*CreateBackupRequest)(nil),           // 17: argon.v1.CreateBackupRequest
+	(*CreateBackupResponse)(nil),          // 18: argon.v1.CreateBackupResponse
+	(*ListBackupsRequest)(nil),            // 19: argon.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),           // 20: argon.v1.ListBackupsResponse
+	(*GetBackupRequest)(nil),              // 21: argon.v1.GetBackupRequest
+	(*GetBackupResponse)(nil),             // 22: argon.v1.GetBackupResponse
+	(*RemoveBackupRequest)(nil),           // 23: argon.v1.RemoveBackupRequest
+	(*RemoveBackupResponse)(nil),          // 24: argon.v1.RemoveBackupResponse
+	(*RestoreBackupRequest)(nil),          // 25: argon.v1.RestoreBackupRequest
+	(*RestoreBackupResponse)(nil),         // 26: argon.v1.RestoreBackupResponse
+	(*VerifyBackupsRequest)(nil),          // 27: argon.v1.VerifyBackupsRequest
+	(*VerifyBackupsResponse)(nil),         // 28: argon.v1.VerifyBackupsResponse
+	(*PruneBackupsRequest)(nil),           // 29: argon.v1.PruneBackupsRequest
+	(*PruneBackupsResponse)(nil),          // 30: argon.v1.PruneBackupsResponse
+	(*RecoverBackupsRequest)(nil),         // 31: argon.v1.RecoverBackupsRequest
+	(*RecoverBackupsResponse)(nil),        // 32: argon.v1.RecoverBackupsResponse
+	(*BackupFile)(nil),                    // 33: argon.v1.BackupFile
+	(*ListBackupFilesRequest)(nil),        // 34: argon.v1.ListBackupFilesRequest
+	(*ListBackupFilesResponse)(nil),       // 35: argon.v1.ListBackupFilesResponse
+	(*ExtractBackupFileRequest)(nil),      // 36: argon.v1.ExtractBackupFileRequest
+	(*ExtractBackupFileResponse)(nil),     // 37: argon.v1.ExtractBackupFileResponse
+	(*ListBackupJobsRequest)(nil),         // 38: argon.v1.ListBackupJobsRequest
+	(*ListBackupJobsResponse)(nil),        // 39: argon.v1.ListBackupJobsResponse
+	(*GetBackupJobRequest)(nil),           // 40: argon.v1.GetBackupJobRequest
+	(*GetBackupJobResponse)(nil),          // 41: argon.v1.GetBackupJobResponse
+	(*WatchBackupJobRequest)(nil),         // 42: argon.v1.WatchBackupJobRequest
+	(*WatchBackupJobResponse)(nil),        // 43: argon.v1.WatchBackupJobResponse
+	(*CancelBackupJobRequest)(nil),        // 44: argon.v1.CancelBackupJobRequest
+	(*CancelBackupJobResponse)(nil),       // 45: argon.v1.CancelBackupJobResponse
+	(*MapSnapshotRequest)(nil),            // 46: argon.v1.MapSnapshotRequest
+	(*MapSnapshotResponse)(nil),           // 47: argon.v1.MapSnapshotResponse
+	(*ReadSnapshotRequest)(nil),           // 48: argon.v1.ReadSnapshotRequest
+	(*ReadSnapshotResponse)(nil),          // 49: argon.v1.ReadSnapshotResponse
+	(*MapRestoreRequest)(nil),             // 50: argon.v1.MapRestoreRequest
+	(*MapRestoreResponse)(nil),            // 51: argon.v1.MapRestoreResponse
+	(*ReadRestoreRequest)(nil),            // 52: argon.v1.ReadRestoreRequest
+	(*ReadRestoreResponse)(nil),           // 53: argon.v1.ReadRestoreResponse
+	(*BackupTargetSpec)(nil),              // 54: argon.v1.BackupTargetSpec
+	(*BackupTarget)(nil),                  // 55: argon.v1.BackupTarget
+	(*fieldmaskpb.FieldMask)(nil),         // 56: google.protobuf.FieldMask
+	(*BackupSubject)(nil),                 // 57: argon.v1.BackupSubject
+	(*BackupJob)(nil),                     // 58: argon.v1.BackupJob
+	(*Backup)(nil),                        // 59: argon.v1.Backup
+	(*RestoreOptions)(nil),                // 60: argon.v1.RestoreOptions
+	(*timestamppb.Timestamp)(nil),         // 61: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),           // 62: google.protobuf.Duration
+	(BackupJobState)(0),                   // 63: argon.v1.BackupJobState
 }
 var file_argon_v1_backup_service_proto_depIdxs = []int32{
-	64, // 0: argon.v1.CreateBackupTargetRequest.spec:type_name -> argon.v1.BackupTargetSpec
-	65, // 1: argon.v1.CreateBackupTargetResponse.target:type_name -> argon.v1.BackupTarget
-	65, // 2: argon.v1.ListBackupTargetsResponse.targets:type_name -> argon.v1.BackupTarget
-	65, // 3: argon.v1.GetBackupTargetResponse.target:type_name -> argon.v1.BackupTarget
-	64, // 4: argon.v1.SetBackupTargetRequest.spec:type_name -> argon.v1.BackupTargetSpec
-	66, // 5: argon.v1.SetBackupTargetRequest.update_mask:type_name -> google.protobuf.FieldMask
-	65, // 6: argon.v1.SetBackupTargetResponse.target:type_name -> argon.v1.BackupTarget
-	67, // 7: argon.v1.BackupPolicyView.policy:type_name -> argon.v1.BackupPolicy
-	13, // 8: argon.v1.BackupPolicyView.subjects:type_name -> argon.v1.BackupCoverage
-	68, // 9: argon.v1.BackupPolicyView.next_run:type_name -> google.protobuf.Timestamp
-	69, // 10: argon.v1.BackupCoverage.subject:type_name -> argon.v1.BackupSubject
-	68, // 11: argon.v1.BackupCoverage.last_success:type_name -> google.protobuf.Timestamp
-	70, // 12: argon.v1.CreateBackupPolicyRequest.spec:type_name -> argon.v1.BackupPolicySpec
-	12, // 13: argon.v1.CreateBackupPolicyResponse.policy:type_name -> argon.v1.BackupPolicyView
-	12, // 14: argon.v1.ListBackupPoliciesResponse.policies:type_name -> argon.v1.BackupPolicyView
-	69, // 15: argon.v1.ListBackupPoliciesResponse.uncovered:type_name -> argon.v1.BackupSubject
-	12, // 16: argon.v1.GetBackupPolicyResponse.policy:type_name -> argon.v1.BackupPolicyView
-	70, // 17: argon.v1.SetBackupPolicyRequest.spec:type_name -> argon.v1.BackupPolicySpec
-	66, // 18: argon.v1.SetBackupPolicyRequest.update_mask:type_name -> google.protobuf.FieldMask
-	12, // 19: argon.v1.SetBackupPolicyResponse.policy:type_name -> argon.v1.BackupPolicyView
-	71, // 20: argon.v1.RunBackupPolicyResponse.jobs:type_name -> argon.v1.BackupJob
-	72, // 21: argon.v1.BackupView.backup:type_name -> argon.v1.Backup
-	71, // 22: argon.v1.CreateBackupResponse.job:type_name -> argon.v1.BackupJob
-	26, // 23: argon.v1.ListBackupsResponse.backups:type_name -> argon.v1.BackupView
-	26, // 24: argon.v1.GetBackupResponse.backup:type_name -> argon.v1.BackupView
-	73, // 25: argon.v1.RestoreBackupRequest.options:type_name -> argon.v1.RestoreOptions
-	71, // 26: argon.v1.RestoreBackupResponse.job:type_name -> argon.v1.BackupJob
-	71, // 27: argon.v1.VerifyBackupsResponse.job:type_name -> argon.v1.BackupJob
-	71, // 28: argon.v1.PruneBackupsResponse.job:type_name -> argon.v1.BackupJob
-	68, // 29: argon.v1.RecoverBackupsRequest.before:type_name -> google.protobuf.Timestamp
-	73, // 30: argon.v1.RecoverBackupsRequest.options:type_name -> argon.v1.RestoreOptions
-	74, // 31: argon.v1.RecoverBackupsRequest.start_timeout:type_name -> google.protobuf.Duration
-	71, // 32: argon.v1.RecoverBackupsResponse.job:type_name -> argon.v1.BackupJob
-	68, // 33: argon.v1.BackupFile.modified:type_name -> google.protobuf.Timestamp
-	43, // 34: argon.v1.ListBackupFilesResponse.files:type_name -> argon.v1.BackupFile
-	43, // 35: argon.v1.ExtractBackupFileResponse.file:type_name -> argon.v1.BackupFile
-	75, // 36: argon.v1.ListBackupJobsRequest.states:type_name -> argon.v1.BackupJobState
-	71, // 37: argon.v1.ListBackupJobsResponse.jobs:type_name -> argon.v1.BackupJob
-	71, // 38: argon.v1.GetBackupJobResponse.job:type_name -> argon.v1.BackupJob
-	71, // 39: argon.v1.WatchBackupJobResponse.job:type_name -> argon.v1.BackupJob
-	71, // 40: argon.v1.CancelBackupJobResponse.job:type_name -> argon.v1.BackupJob
-	0,  // 41: argon.v1.BackupService.GenerateBackupKey:input_type -> argon.v1.GenerateBackupKeyRequest
-	2,  // 42: argon.v1.BackupService.CreateBackupTarget:input_type -> argon.v1.CreateBackupTargetRequest
-	4,  // 43: argon.v1.BackupService.ListBackupTargets:input_type -> argon.v1.ListBackupTargetsRequest
-	6,  // 44: argon.v1.BackupService.GetBackupTarget:input_type -> argon.v1.GetBackupTargetRequest
-	8,  // 45: argon.v1.BackupService.SetBackupTarget:input_type -> argon.v1.SetBackupTargetRequest
-	10, // 46: argon.v1.BackupService.RemoveBackupTarget:input_type -> argon.v1.RemoveBackupTargetRequest
-	14, // 47: argon.v1.BackupService.CreateBackupPolicy:input_type -> argon.v1.CreateBackupPolicyRequest
-	16, // 48: argon.v1.BackupService.ListBackupPolicies:input_type -> argon.v1.ListBackupPoliciesRequest
-	18, // 49: argon.v1.BackupService.GetBackupPolicy:input_type -> argon.v1.GetBackupPolicyRequest
-	20, // 50: argon.v1.BackupService.SetBackupPolicy:input_type -> argon.v1.SetBackupPolicyRequest
-	22, // 51: argon.v1.BackupService.RemoveBackupPolicy:input_type -> argon.v1.RemoveBackupPolicyRequest
-	24, // 52: argon.v1.BackupService.RunBackupPolicy:input_type -> argon.v1.RunBackupPolicyRequest
-	27, // 53: argon.v1.BackupService.CreateBackup:input_type -> argon.v1.CreateBackupRequest
-	29, // 54: argon.v1.BackupService.ListBackups:input_type -> argon.v1.ListBackupsRequest
-	31, // 55: argon.v1.BackupService.GetBackup:input_type -> argon.v1.GetBackupRequest
-	33, // 56: argon.v1.BackupService.RemoveBackup:input_type -> argon.v1.RemoveBackupRequest
-	35, // 57: argon.v1.BackupService.RestoreBackup:input_type -> argon.v1.RestoreBackupRequest
-	37, // 58: argon.v1.BackupService.VerifyBackups:input_type -> argon.v1.VerifyBackupsRequest
-	39, // 59: argon.v1.BackupService.PruneBackups:input_type -> argon.v1.PruneBackupsRequest
-	41, // 60: argon.v1.BackupService.RecoverBackups:input_type -> argon.v1.RecoverBackupsRequest
-	44, // 61: argon.v1.BackupService.ListBackupFiles:input_type -> argon.v1.ListBackupFilesRequest
-	46, // 62: argon.v1.BackupService.ExtractBackupFile:input_type -> argon.v1.ExtractBackupFileRequest
-	48, // 63: argon.v1.BackupService.ListBackupJobs:input_type -> argon.v1.ListBackupJobsRequest
-	50, // 64: argon.v1.BackupService.GetBackupJob:input_type -> argon.v1.GetBackupJobRequest
-	52, // 65: argon.v1.BackupService.WatchBackupJob:input_type -> argon.v1.WatchBackupJobRequest
-	54, // 66: argon.v1.BackupService.CancelBackupJob:input_type -> argon.v1.CancelBackupJobRequest
-	56, // 67: argon.v1.BackupService.MapSnapshot:input_type -> argon.v1.MapSnapshotRequest
-	58, // 68: argon.v1.BackupService.ReadSnapshot:input_type -> argon.v1.ReadSnapshotRequest
-	60, // 69: argon.v1.BackupService.MapRestore:input_type -> argon.v1.MapRestoreRequest
-	62, // 70: argon.v1.BackupService.ReadRestore:input_type -> argon.v1.ReadRestoreRequest
-	1,  // 71: argon.v1.BackupService.GenerateBackupKey:output_type -> argon.v1.GenerateBackupKeyResponse
-	3,  // 72: argon.v1.BackupService.CreateBackupTarget:output_type -> argon.v1.CreateBackupTargetResponse
-	5,  // 73: argon.v1.BackupService.ListBackupTargets:output_type -> argon.v1.ListBackupTargetsResponse
-	7,  // 74: argon.v1.BackupService.GetBackupTarget:output_type -> argon.v1.GetBackupTargetResponse
-	9,  // 75: argon.v1.BackupService.SetBackupTarget:output_type -> argon.v1.SetBackupTargetResponse
-	11, // 76: argon.v1.BackupService.RemoveBackupTarget:output_type -> argon.v1.RemoveBackupTargetResponse
-	15, // 77: argon.v1.BackupService.CreateBackupPolicy:output_type -> argon.v1.CreateBackupPolicyResponse
-	17, // 78: argon.v1.BackupService.ListBackupPolicies:output_type -> argon.v1.ListBackupPoliciesResponse
-	19, // 79: argon.v1.BackupService.GetBackupPolicy:output_type -> argon.v1.GetBackupPolicyResponse
-	21, // 80: argon.v1.BackupService.SetBackupPolicy:output_type -> argon.v1.SetBackupPolicyResponse
-	23, // 81: argon.v1.BackupService.RemoveBackupPolicy:output_type -> argon.v1.RemoveBackupPolicyResponse
-	25, // 82: argon.v1.BackupService.RunBackupPolicy:output_type -> argon.v1.RunBackupPolicyResponse
-	28, // 83: argon.v1.BackupService.CreateBackup:output_type -> argon.v1.CreateBackupResponse
-	30, // 84: argon.v1.BackupService.ListBackups:output_type -> argon.v1.ListBackupsResponse
-	32, // 85: argon.v1.BackupService.GetBackup:output_type -> argon.v1.GetBackupResponse
-	34, // 86: argon.v1.BackupService.RemoveBackup:output_type -> argon.v1.RemoveBackupResponse
-	36, // 87: argon.v1.BackupService.RestoreBackup:output_type -> argon.v1.RestoreBackupResponse
-	38, // 88: argon.v1.BackupService.VerifyBackups:output_type -> argon.v1.VerifyBackupsResponse
-	40, // 89: argon.v1.BackupService.PruneBackups:output_type -> argon.v1.PruneBackupsResponse
-	42, // 90: argon.v1.BackupService.RecoverBackups:output_type -> argon.v1.RecoverBackupsResponse
-	45, // 91: argon.v1.BackupService.ListBackupFiles:output_type -> argon.v1.ListBackupFilesResponse
-	47, // 92: argon.v1.BackupService.ExtractBackupFile:output_type -> argon.v1.ExtractBackupFileResponse
-	49, // 93: argon.v1.BackupService.ListBackupJobs:output_type -> argon.v1.ListBackupJobsResponse
-	51, // 94: argon.v1.BackupService.GetBackupJob:output_type -> argon.v1.GetBackupJobResponse
-	53, // 95: argon.v1.BackupService.WatchBackupJob:output_type -> argon.v1.WatchBackupJobResponse
-	55, // 96: argon.v1.BackupService.CancelBackupJob:output_type -> argon.v1.CancelBackupJobResponse
-	57, // 97: argon.v1.BackupService.MapSnapshot:output_type -> argon.v1.MapSnapshotResponse
-	59, // 98: argon.v1.BackupService.ReadSnapshot:output_type -> argon.v1.ReadSnapshotResponse
-	61, // 99: argon.v1.BackupService.MapRestore:output_type -> argon.v1.MapRestoreResponse
-	63, // 100: argon.v1.BackupService.ReadRestore:output_type -> argon.v1.ReadRestoreResponse
-	71, // [71:101] is the sub-list for method output_type
-	41, // [41:71] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	54, // 0: argon.v1.CreateBackupTargetRequest.spec:type_name -> argon.v1.BackupTargetSpec
+	55, // 1: argon.v1.CreateBackupTargetResponse.target:type_name -> argon.v1.BackupTarget
+	55, // 2: argon.v1.ListBackupTargetsResponse.targets:type_name -> argon.v1.BackupTarget
+	55, // 3: argon.v1.GetBackupTargetResponse.target:type_name -> argon.v1.BackupTarget
+	54, // 4: argon.v1.SetBackupTargetRequest.spec:type_name -> argon.v1.BackupTargetSpec
+	56, // 5: argon.v1.SetBackupTargetRequest.update_mask:type_name -> google.protobuf.FieldMask
+	55, // 6: argon.v1.SetBackupTargetResponse.target:type_name -> argon.v1.BackupTarget
+	57, // 7: argon.v1.ListUncoveredSubjectsResponse.subjects:type_name -> argon.v1.BackupSubject
+	58, // 8: argon.v1.RunBackupPolicyResponse.jobs:type_name -> argon.v1.BackupJob
+	59, // 9: argon.v1.BackupView.backup:type_name -> argon.v1.Backup
+	58, // 10: argon.v1.CreateBackupResponse.job:type_name -> argon.v1.BackupJob
+	16, // 11: argon.v1.ListBackupsResponse.backups:type_name -> argon.v1.BackupView
+	16, // 12: argon.v1.GetBackupResponse.backup:type_name -> argon.v1.BackupView
+	60, // 13: argon.v1.RestoreBackupRequest.options:type_name -> argon.v1.RestoreOptions
+	58, // 14: argon.v1.RestoreBackupResponse.job:type_name -> argon.v1.BackupJob
+	58, // 15: argon.v1.VerifyBackupsResponse.job:type_name -> argon.v1.BackupJob
+	58, // 16: argon.v1.PruneBackupsResponse.job:type_name -> argon.v1.BackupJob
+	61, // 17: argon.v1.RecoverBackupsRequest.before:type_name -> google.protobuf.Timestamp
+	60, // 18: argon.v1.RecoverBackupsRequest.options:type_name -> argon.v1.RestoreOptions
+	62, // 19: argon.v1.RecoverBackupsRequest.start_timeout:type_name -> google.protobuf.Duration
+	58, // 20: argon.v1.RecoverBackupsResponse.job:type_name -> argon.v1.BackupJob
+	61, // 21: argon.v1.BackupFile.modified:type_name -> google.protobuf.Timestamp
+	33, // 22: argon.v1.ListBackupFilesResponse.files:type_name -> argon.v1.BackupFile
+	33, // 23: argon.v1.ExtractBackupFileResponse.file:type_name -> argon.v1.BackupFile
+	63, // 24: argon.v1.ListBackupJobsRequest.states:type_name -> argon.v1.BackupJobState
+	58, // 25: argon.v1.ListBackupJobsResponse.jobs:type_name -> argon.v1.BackupJob
+	58, // 26: argon.v1.GetBackupJobResponse.job:type_name -> argon.v1.BackupJob
+	58, // 27: argon.v1.WatchBackupJobResponse.job:type_name -> argon.v1.BackupJob
+	58, // 28: argon.v1.CancelBackupJobResponse.job:type_name -> argon.v1.BackupJob
+	0,  // 29: argon.v1.BackupService.GenerateBackupKey:input_type -> argon.v1.GenerateBackupKeyRequest
+	2,  // 30: argon.v1.BackupService.CreateBackupTarget:input_type -> argon.v1.CreateBackupTargetRequest
+	4,  // 31: argon.v1.BackupService.ListBackupTargets:input_type -> argon.v1.ListBackupTargetsRequest
+	6,  // 32: argon.v1.BackupService.GetBackupTarget:input_type -> argon.v1.GetBackupTargetRequest
+	8,  // 33: argon.v1.BackupService.SetBackupTarget:input_type -> argon.v1.SetBackupTargetRequest
+	10, // 34: argon.v1.BackupService.RemoveBackupTarget:input_type -> argon.v1.RemoveBackupTargetRequest
+	14, // 35: argon.v1.BackupService.RunBackupPolicy:input_type -> argon.v1.RunBackupPolicyRequest
+	12, // 36: argon.v1.BackupService.ListUncoveredSubjects:input_type -> argon.v1.ListUncoveredSubjectsRequest
+	17, // 37: argon.v1.BackupService.CreateBackup:input_type -> argon.v1.CreateBackupRequest
+	19, // 38: argon.v1.BackupService.ListBackups:input_type -> argon.v1.ListBackupsRequest
+	21, // 39: argon.v1.BackupService.GetBackup:input_type -> argon.v1.GetBackupRequest
+	23, // 40: argon.v1.BackupService.RemoveBackup:input_type -> argon.v1.RemoveBackupRequest
+	25, // 41: argon.v1.BackupService.RestoreBackup:input_type -> argon.v1.RestoreBackupRequest
+	27, // 42: argon.v1.BackupService.VerifyBackups:input_type -> argon.v1.VerifyBackupsRequest
+	29, // 43: argon.v1.BackupService.PruneBackups:input_type -> argon.v1.PruneBackupsRequest
+	31, // 44: argon.v1.BackupService.RecoverBackups:input_type -> argon.v1.RecoverBackupsRequest
+	34, // 45: argon.v1.BackupService.ListBackupFiles:input_type -> argon.v1.ListBackupFilesRequest
+	36, // 46: argon.v1.BackupService.ExtractBackupFile:input_type -> argon.v1.ExtractBackupFileRequest
+	38, // 47: argon.v1.BackupService.ListBackupJobs:input_type -> argon.v1.ListBackupJobsRequest
+	40, // 48: argon.v1.BackupService.GetBackupJob:input_type -> argon.v1.GetBackupJobRequest
+	42, // 49: argon.v1.BackupService.WatchBackupJob:input_type -> argon.v1.WatchBackupJobRequest
+	44, // 50: argon.v1.BackupService.CancelBackupJob:input_type -> argon.v1.CancelBackupJobRequest
+	46, // 51: argon.v1.BackupService.MapSnapshot:input_type -> argon.v1.MapSnapshotRequest
+	48, // 52: argon.v1.BackupService.ReadSnapshot:input_type -> argon.v1.ReadSnapshotRequest
+	50, // 53: argon.v1.BackupService.MapRestore:input_type -> argon.v1.MapRestoreRequest
+	52, // 54: argon.v1.BackupService.ReadRestore:input_type -> argon.v1.ReadRestoreRequest
+	1,  // 55: argon.v1.BackupService.GenerateBackupKey:output_type -> argon.v1.GenerateBackupKeyResponse
+	3,  // 56: argon.v1.BackupService.CreateBackupTarget:output_type -> argon.v1.CreateBackupTargetResponse
+	5,  // 57: argon.v1.BackupService.ListBackupTargets:output_type -> argon.v1.ListBackupTargetsResponse
+	7,  // 58: argon.v1.BackupService.GetBackupTarget:output_type -> argon.v1.GetBackupTargetResponse
+	9,  // 59: argon.v1.BackupService.SetBackupTarget:output_type -> argon.v1.SetBackupTargetResponse
+	11, // 60: argon.v1.BackupService.RemoveBackupTarget:output_type -> argon.v1.RemoveBackupTargetResponse
+	15, // 61: argon.v1.BackupService.RunBackupPolicy:output_type -> argon.v1.RunBackupPolicyResponse
+	13, // 62: argon.v1.BackupService.ListUncoveredSubjects:output_type -> argon.v1.ListUncoveredSubjectsResponse
+	18, // 63: argon.v1.BackupService.CreateBackup:output_type -> argon.v1.CreateBackupResponse
+	20, // 64: argon.v1.BackupService.ListBackups:output_type -> argon.v1.ListBackupsResponse
+	22, // 65: argon.v1.BackupService.GetBackup:output_type -> argon.v1.GetBackupResponse
+	24, // 66: argon.v1.BackupService.RemoveBackup:output_type -> argon.v1.RemoveBackupResponse
+	26, // 67: argon.v1.BackupService.RestoreBackup:output_type -> argon.v1.RestoreBackupResponse
+	28, // 68: argon.v1.BackupService.VerifyBackups:output_type -> argon.v1.VerifyBackupsResponse
+	30, // 69: argon.v1.BackupService.PruneBackups:output_type -> argon.v1.PruneBackupsResponse
+	32, // 70: argon.v1.BackupService.RecoverBackups:output_type -> argon.v1.RecoverBackupsResponse
+	35, // 71: argon.v1.BackupService.ListBackupFiles:output_type -> argon.v1.ListBackupFilesResponse
+	37, // 72: argon.v1.BackupService.ExtractBackupFile:output_type -> argon.v1.ExtractBackupFileResponse
+	39, // 73: argon.v1.BackupService.ListBackupJobs:output_type -> argon.v1.ListBackupJobsResponse
+	41, // 74: argon.v1.BackupService.GetBackupJob:output_type -> argon.v1.GetBackupJobResponse
+	43, // 75: argon.v1.BackupService.WatchBackupJob:output_type -> argon.v1.WatchBackupJobResponse
+	45, // 76: argon.v1.BackupService.CancelBackupJob:output_type -> argon.v1.CancelBackupJobResponse
+	47, // 77: argon.v1.BackupService.MapSnapshot:output_type -> argon.v1.MapSnapshotResponse
+	49, // 78: argon.v1.BackupService.ReadSnapshot:output_type -> argon.v1.ReadSnapshotResponse
+	51, // 79: argon.v1.BackupService.MapRestore:output_type -> argon.v1.MapRestoreResponse
+	53, // 80: argon.v1.BackupService.ReadRestore:output_type -> argon.v1.ReadRestoreResponse
+	55, // [55:81] is the sub-list for method output_type
+	29, // [29:55] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_backup_service_proto_init() }
@@ -4087,7 +3486,7 @@ func file_argon_v1_backup_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_backup_service_proto_rawDesc), len(file_argon_v1_backup_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   64,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

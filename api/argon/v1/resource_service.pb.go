@@ -31,6 +31,8 @@ type Resource struct {
 	// Types that are valid to be assigned to Kind:
 	//
 	//	*Resource_DevicePool
+	//	*Resource_BackupPolicy
+	//	*Resource_Group
 	Kind          isResource_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -82,6 +84,24 @@ func (x *Resource) GetDevicePool() *DevicePool {
 	return nil
 }
 
+func (x *Resource) GetBackupPolicy() *BackupPolicy {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_BackupPolicy); ok {
+			return x.BackupPolicy
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetGroup() *Group {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Group); ok {
+			return x.Group
+		}
+	}
+	return nil
+}
+
 type isResource_Kind interface {
 	isResource_Kind()
 }
@@ -90,7 +110,19 @@ type Resource_DevicePool struct {
 	DevicePool *DevicePool `protobuf:"bytes,1,opt,name=device_pool,json=devicePool,proto3,oneof"`
 }
 
+type Resource_BackupPolicy struct {
+	BackupPolicy *BackupPolicy `protobuf:"bytes,2,opt,name=backup_policy,json=backupPolicy,proto3,oneof"`
+}
+
+type Resource_Group struct {
+	Group *Group `protobuf:"bytes,3,opt,name=group,proto3,oneof"`
+}
+
 func (*Resource_DevicePool) isResource_Kind() {}
+
+func (*Resource_BackupPolicy) isResource_Kind() {}
+
+func (*Resource_Group) isResource_Kind() {}
 
 type GetResourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -554,7 +586,7 @@ type UpdateResourceRequest struct {
 	// resource since that revision.
 	Resource *Resource `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
 	// The fields to replace, such as "spec", "spec.description" or "meta.labels". If the mask is
-	// absent, the populated fields are replaced.
+	// empty, the populated fields are replaced.
 	UpdateMask    *fieldmaskpb.FieldMask `protobuf:"bytes,2,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	RequestId     string                 `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	ValidateOnly  bool                   `protobuf:"varint,4,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
@@ -789,10 +821,12 @@ var File_argon_v1_resource_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x1aargon/v1/device_pool.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"K\n" +
+	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\xb3\x01\n" +
 	"\bResource\x127\n" +
 	"\vdevice_pool\x18\x01 \x01(\v2\x14.argon.v1.DevicePoolH\x00R\n" +
-	"devicePoolB\x06\n" +
+	"devicePool\x12=\n" +
+	"\rbackup_policy\x18\x02 \x01(\v2\x16.argon.v1.BackupPolicyH\x00R\fbackupPolicy\x12'\n" +
+	"\x05group\x18\x03 \x01(\v2\x0f.argon.v1.GroupH\x00R\x05groupB\x06\n" +
 	"\x04kind\"<\n" +
 	"\x12GetResourceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
@@ -895,37 +929,41 @@ var file_argon_v1_resource_service_proto_goTypes = []any{
 	nil,                            // 13: argon.v1.ListResourcesRequest.SelectorEntry
 	nil,                            // 14: argon.v1.WatchResourcesRequest.SelectorEntry
 	(*DevicePool)(nil),             // 15: argon.v1.DevicePool
-	(*fieldmaskpb.FieldMask)(nil),  // 16: google.protobuf.FieldMask
+	(*BackupPolicy)(nil),           // 16: argon.v1.BackupPolicy
+	(*Group)(nil),                  // 17: argon.v1.Group
+	(*fieldmaskpb.FieldMask)(nil),  // 18: google.protobuf.FieldMask
 }
 var file_argon_v1_resource_service_proto_depIdxs = []int32{
 	15, // 0: argon.v1.Resource.device_pool:type_name -> argon.v1.DevicePool
-	0,  // 1: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
-	13, // 2: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
-	0,  // 3: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
-	14, // 4: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
-	0,  // 5: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
-	0,  // 6: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
-	0,  // 7: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
-	0,  // 8: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
-	16, // 9: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
-	0,  // 10: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
-	1,  // 11: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
-	3,  // 12: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
-	5,  // 13: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
-	7,  // 14: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
-	9,  // 15: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
-	11, // 16: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
-	2,  // 17: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
-	4,  // 18: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
-	6,  // 19: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
-	8,  // 20: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
-	10, // 21: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
-	12, // 22: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
-	17, // [17:23] is the sub-list for method output_type
-	11, // [11:17] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	16, // 1: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
+	17, // 2: argon.v1.Resource.group:type_name -> argon.v1.Group
+	0,  // 3: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
+	13, // 4: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
+	0,  // 5: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
+	14, // 6: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
+	0,  // 7: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
+	0,  // 8: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
+	0,  // 9: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
+	0,  // 10: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
+	18, // 11: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
+	0,  // 12: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
+	1,  // 13: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
+	3,  // 14: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
+	5,  // 15: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
+	7,  // 16: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
+	9,  // 17: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
+	11, // 18: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
+	2,  // 19: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
+	4,  // 20: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
+	6,  // 21: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
+	8,  // 22: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
+	10, // 23: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
+	12, // 24: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
+	19, // [19:25] is the sub-list for method output_type
+	13, // [13:19] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_resource_service_proto_init() }
@@ -933,10 +971,14 @@ func file_argon_v1_resource_service_proto_init() {
 	if File_argon_v1_resource_service_proto != nil {
 		return
 	}
+	file_argon_v1_access_proto_init()
+	file_argon_v1_backup_proto_init()
 	file_argon_v1_device_pool_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_resource_service_proto_msgTypes[0].OneofWrappers = []any{
 		(*Resource_DevicePool)(nil),
+		(*Resource_BackupPolicy)(nil),
+		(*Resource_Group)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

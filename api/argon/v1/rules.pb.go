@@ -30,9 +30,12 @@ type OnDelete int32
 const (
 	// The target cannot be deleted.
 	OnDelete_ON_DELETE_UNSPECIFIED OnDelete = 0
-	// The list element that holds the reference is removed. A later resource with the same name
-	// therefore inherits no grant.
+	// The reference is removed with its element of a list at the top level of the spec. This is for
+	// grants, which a later resource with the same name must not inherit. A shorter list must always
+	// be valid, and must never allow more.
 	OnDelete_ON_DELETE_DROP OnDelete = 1
+	// The reference stays, and applies to a later resource with the same name.
+	OnDelete_ON_DELETE_KEEP OnDelete = 2
 )
 
 // Enum value maps for OnDelete.
@@ -40,10 +43,12 @@ var (
 	OnDelete_name = map[int32]string{
 		0: "ON_DELETE_UNSPECIFIED",
 		1: "ON_DELETE_DROP",
+		2: "ON_DELETE_KEEP",
 	}
 	OnDelete_value = map[string]int32{
 		"ON_DELETE_UNSPECIFIED": 0,
 		"ON_DELETE_DROP":        1,
+		"ON_DELETE_KEEP":        2,
 	}
 )
 
@@ -206,6 +211,14 @@ var file_argon_v1_rules_proto_extTypes = []protoimpl.ExtensionInfo{
 		Tag:           "bytes,50003,opt,name=refers_to",
 		Filename:      "argon/v1/rules.proto",
 	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*bool)(nil),
+		Field:         50004,
+		Name:          "argon.v1.computed",
+		Tag:           "varint,50004,opt,name=computed",
+		Filename:      "argon/v1/rules.proto",
+	},
 }
 
 // Extension fields to descriptorpb.MessageOptions.
@@ -223,6 +236,10 @@ var (
 	//
 	// optional argon.v1.Reference refers_to = 50003;
 	E_RefersTo = &file_argon_v1_rules_proto_extTypes[1]
+	// Declares that the cluster chooses the value of a field in a spec if the client leaves it empty.
+	//
+	// optional bool computed = 50004;
+	E_Computed = &file_argon_v1_rules_proto_extTypes[2]
 )
 
 var File_argon_v1_rules_proto protoreflect.FileDescriptor
@@ -236,12 +253,14 @@ const file_argon_v1_rules_proto_rawDesc = "" +
 	"\x05write\x18\x03 \x01(\v2\x14.argon.v1.PermissionR\x05write\"P\n" +
 	"\tReference\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12/\n" +
-	"\ton_delete\x18\x02 \x01(\x0e2\x12.argon.v1.OnDeleteR\bonDelete*9\n" +
+	"\ton_delete\x18\x02 \x01(\x0e2\x12.argon.v1.OnDeleteR\bonDelete*M\n" +
 	"\bOnDelete\x12\x19\n" +
 	"\x15ON_DELETE_UNSPECIFIED\x10\x00\x12\x12\n" +
-	"\x0eON_DELETE_DROP\x10\x01:E\n" +
+	"\x0eON_DELETE_DROP\x10\x01\x12\x12\n" +
+	"\x0eON_DELETE_KEEP\x10\x02:E\n" +
 	"\x04kind\x12\x1f.google.protobuf.MessageOptions\x18҆\x03 \x01(\v2\x0e.argon.v1.KindR\x04kind:Q\n" +
-	"\trefers_to\x12\x1d.google.protobuf.FieldOptions\x18ӆ\x03 \x01(\v2\x13.argon.v1.ReferenceR\brefersToB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\trefers_to\x12\x1d.google.protobuf.FieldOptions\x18ӆ\x03 \x01(\v2\x13.argon.v1.ReferenceR\brefersTo:;\n" +
+	"\bcomputed\x12\x1d.google.protobuf.FieldOptions\x18Ԇ\x03 \x01(\bR\bcomputedB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_rules_proto_rawDescOnce sync.Once
@@ -271,12 +290,13 @@ var file_argon_v1_rules_proto_depIdxs = []int32{
 	0, // 2: argon.v1.Reference.on_delete:type_name -> argon.v1.OnDelete
 	4, // 3: argon.v1.kind:extendee -> google.protobuf.MessageOptions
 	5, // 4: argon.v1.refers_to:extendee -> google.protobuf.FieldOptions
-	1, // 5: argon.v1.kind:type_name -> argon.v1.Kind
-	2, // 6: argon.v1.refers_to:type_name -> argon.v1.Reference
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	5, // [5:7] is the sub-list for extension type_name
-	3, // [3:5] is the sub-list for extension extendee
+	5, // 5: argon.v1.computed:extendee -> google.protobuf.FieldOptions
+	1, // 6: argon.v1.kind:type_name -> argon.v1.Kind
+	2, // 7: argon.v1.refers_to:type_name -> argon.v1.Reference
+	8, // [8:8] is the sub-list for method output_type
+	8, // [8:8] is the sub-list for method input_type
+	6, // [6:8] is the sub-list for extension type_name
+	3, // [3:6] is the sub-list for extension extendee
 	0, // [0:3] is the sub-list for field type_name
 }
 
@@ -293,7 +313,7 @@ func file_argon_v1_rules_proto_init() {
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_rules_proto_rawDesc), len(file_argon_v1_rules_proto_rawDesc)),
 			NumEnums:      1,
 			NumMessages:   2,
-			NumExtensions: 2,
+			NumExtensions: 3,
 			NumServices:   0,
 		},
 		GoTypes:           file_argon_v1_rules_proto_goTypes,

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -16,7 +17,7 @@ func backupState() *catalog.State {
 	st.Machines.Put("W", &argonv1.Machine{Meta: &argonv1.Meta{Name: "web", Labels: prod}})
 	st.Machines.Put("T", &argonv1.Machine{Meta: &argonv1.Meta{Name: "test"}})
 	st.BackupTargets.Put("T", &argonv1.BackupTarget{Meta: &argonv1.Meta{Name: "nas"}, StoredBytes: 9, DamagedBackupIds: []string{"a", "b"}})
-	st.BackupPolicies.Put("P", &argonv1.BackupPolicy{Meta: &argonv1.Meta{Name: "nightly"}, Spec: &argonv1.BackupPolicySpec{Target: "nas", Selector: prod}})
+	st.BackupPolicies.Put("P", &catalogv1.BackupPolicy{Meta: &argonv1.Meta{Name: "nightly"}, Spec: &argonv1.BackupPolicySpec{Target: "nas", Selector: prod}})
 	for n, state := range map[int64]argonv1.BackupJobState{1: record.JobSucceeded, 2: record.JobFailed} {
 		st.BackupJobs.Put(state.String(), &argonv1.BackupJob{
 			Meta: &argonv1.Meta{CreatedRevision: n}, Type: record.JobBackup, State: state, Target: "nas", Policy: "nightly",

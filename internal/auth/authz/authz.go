@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -57,7 +58,7 @@ func (r *Rights) add(bindings []*argonv1.RoleBinding) {
 }
 
 // GroupsOf returns the groups of a user in name order.
-func GroupsOf(st *catalog.State, u *argonv1.User) (groups []*argonv1.Group) {
+func GroupsOf(st *catalog.State, u *argonv1.User) (groups []*catalogv1.Group) {
 	for g := range catalog.NamedFrom(&st.Groups, "") {
 		if IsMember(st, u, g) {
 			groups = append(groups, g)
@@ -68,7 +69,7 @@ func GroupsOf(st *catalog.State, u *argonv1.User) (groups []*argonv1.Group) {
 
 // IsMember reports whether a user is in a group, directly or through the identity provider. The
 // claims of a provider that has been replaced do not count.
-func IsMember(st *catalog.State, u *argonv1.User, g *argonv1.Group) bool {
+func IsMember(st *catalog.State, u *argonv1.User, g *catalogv1.Group) bool {
 	claimed := func(name string) bool { return slices.Contains(u.GetOidc().GetGroups(), name) }
 	return slices.Contains(u.GetSpec().GetGroups(), g.GetMeta().GetName()) ||
 		HasCurrentIssuer(st, u) && slices.ContainsFunc(g.GetSpec().GetOidcGroups(), claimed)

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -83,7 +84,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 	f, req := cliflag.AddFormat(cmd), &argonv1.ListBackupsRequest{}
 	addTarget(sess, cmd, &req.Target, allTargets)
 	cmd.Flags().StringVar(&req.Policy, "policy", "", "list only the backups of the policy `NAME`")
-	completion.Flag(sess, cmd, "policy", policyNames)
+	completion.Flag(sess, cmd, "policy", crud.Names[policy])
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Subject = optional(args)
 		backups, warnings, err := listBackups(ctx, c, req)

@@ -15,7 +15,7 @@ type (
 	view   = *argonv1.BackupView
 	item   = *argonv1.BackupItem
 	target = *argonv1.BackupTarget
-	policy = *argonv1.BackupPolicyView
+	policy = *argonv1.BackupPolicy
 	job    = *argonv1.BackupJob
 	entry  = *argonv1.BackupJobEntry
 )

@@ -60,11 +60,6 @@ func targetNames(ctx context.Context, c *client.Client) ([]string, error) {
 	return completion.RecordNames(targets, func(t target) target { return t }), err
 }
 
-func policyNames(ctx context.Context, c *client.Client) ([]string, error) {
-	policies, _, err := listPolicies(ctx, c, &argonv1.ListBackupPoliciesRequest{})
-	return completion.RecordNames(policies, policy.GetPolicy), err
-}
-
 func jobNames(ctx context.Context, c *client.Client) ([]string, error) {
 	jobs, err := listJobs(ctx, c, &argonv1.ListBackupJobsRequest{})
 	return completion.RecordNames(jobs, func(j job) job { return j }), err

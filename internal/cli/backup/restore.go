@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/machine"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -109,7 +110,7 @@ if the target has the backups of only one.`,
 
 // withRecovery adds the argument, the flags and the run function that "recover" and "drill" share.
 func withRecovery(sess *session.Session, cmd *cobra.Command, req *argonv1.RecoverBackupsRequest) *cobra.Command {
-	cmd.Args, cmd.ValidArgsFunction = takesOptional("POLICY"), completion.Args(sess, policyNames)
+	cmd.Args, cmd.ValidArgsFunction = takesOptional("POLICY"), completion.Args(sess, crud.Names[policy])
 	var before cliflag.Time
 	follow, f := addFollower(sess, cmd), cmd.Flags()
 	addTarget(sess, cmd, &req.Target, onlyTarget)

@@ -127,6 +127,9 @@ var nounByKind = map[string]string{
 	"rule": "firewall", "backup-target": "backup target", "backup-policy": "backup policy", "backup-job": "backup job",
 }
 
+// NounOf returns the command group of a resource kind.
+func NounOf(kind string) string { return cmp.Or(nounByKind[kind], kind) }
+
 // placeholder matches {KEY} or {KEY=DEFAULT} in a template.
 var placeholder = regexp.MustCompile(`\{[^}]+\}`)
 
@@ -156,7 +159,7 @@ func RenderRemedy(r *argonv1.Remedy) string {
 	)
 	values := map[string]string{
 		"kind":  r.GetKind(),
-		"noun":  cmp.Or(nounByKind[r.GetKind()], r.GetKind()),
+		"noun":  NounOf(r.GetKind()),
 		"name":  cmp.Or(r.GetName(), "NAME"),
 		"arg":   r.GetArgument(),
 		"flags": "--" + strings.NewReplacer("=", " ", ",", " --").Replace(r.GetArgument()),

@@ -19,9 +19,3 @@ func UserNames(ctx context.Context, c *client.Client) ([]string, error) {
 	list, err := query.Collect(client.All(ctx, c.Access.ListUsers, &argonv1.ListUsersRequest{}, (*argonv1.ListUsersResponse).GetUsers))
 	return RecordNames(list, (*argonv1.UserView).GetUser), err
 }
-
-// GroupNames lists the groups that the caller may read.
-func GroupNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Access.ListGroups, &argonv1.ListGroupsRequest{}, (*argonv1.ListGroupsResponse).GetGroups))
-	return RecordNames(list, (*argonv1.GroupView).GetGroup), err
-}

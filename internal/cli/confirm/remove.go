@@ -56,5 +56,5 @@ func unprotectCommand(kind, name string) string {
 	if kind == "app" {
 		verb = "update"
 	}
-	return fmt.Sprintf("argon %s %s %s --%s=false", kind, verb, name, cliflag.ProtectionFlag)
+	return fmt.Sprintf("argon %s %s %s --%s=false", command.NounOf(kind), verb, name, cliflag.ProtectionFlag)
 }

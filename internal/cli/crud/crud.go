@@ -25,6 +25,14 @@ import (
 type Commands[R schema.Object] struct {
 	Session *session.Session
 	Columns []output.Column[R]
+
+	// The remaining fields are optional.
+
+	// Details returns the fields that follow the columns in "show".
+	Details func(R) []output.Column[R]
+	// AfterShow and AfterList print more text below a table. They do not run for JSON or YAML.
+	AfterShow func(R) error
+	AfterList func(context.Context, *client.Client) error
 }
 
 // Names lists the names of the resources for shell completion.
@@ -64,13 +72,17 @@ func (k Commands[R]) List(cmd *cobra.Command) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return output.PrintList(k.Session.Out, *format, all, k.Columns)
+		err = output.PrintList(k.Session.Out, *format, all, k.Columns)
+		if err != nil || *format != output.Table || k.AfterList == nil {
+			return err
+		}
+		return k.AfterList(ctx, c)
 	})
 	return cmd
 }
 
-// Show completes "show NAME". details returns the fields that follow the columns.
-func (k Commands[R]) Show(cmd *cobra.Command, details func(R) []output.Column[R]) *cobra.Command {
+// Show completes "show NAME".
+func (k Commands[R]) Show(cmd *cobra.Command) *cobra.Command {
 	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "show NAME", command.Takes("NAME"), completion.Args(k.Session, Names[R])
 	format := cliflag.AddFormat(cmd)
 	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -78,12 +90,19 @@ func (k Commands[R]) Show(cmd *cobra.Command, details func(R) []output.Column[R]
 		if err != nil {
 			return err
 		}
-		return output.ShowOne(k.Session.Out, *format, r, k.Columns, details(r), metaFields(r))
+		err = output.ShowOne(k.Session.Out, *format, r, k.Columns, k.details(r))
+		if err != nil || *format != output.Table || k.AfterShow == nil {
+			return err
+		}
+		return k.AfterShow(r)
 	})
 	return cmd
 }
 
-func metaFields[R schema.Object](r R) (fields []output.Column[R]) {
+func (k Commands[R]) details(r R) (fields []output.Column[R]) {
+	if k.Details != nil {
+		fields = k.Details(r)
+	}
 	if labels := r.GetMeta().GetLabels(); len(labels) > 0 {
 		fields = append(fields, output.Text("labels", func(R) string { return output.Labels(labels) }))
 	}
@@ -93,8 +112,11 @@ func metaFields[R schema.Object](r R) (fields []output.Column[R]) {
 	return fields
 }
 
-// Set completes "set NAME". fields maps each flag to the path of its field in spec.
-func (k Commands[R]) Set(cmd *cobra.Command, spec proto.Message, fields map[string]string) *cobra.Command {
+// Set completes "set NAME". fields maps each flag to the path of its field in spec. If the flags depend on the
+// current values, derive must complete spec from them. Otherwise it is nil.
+func (k Commands[R]) Set(
+	cmd *cobra.Command, spec proto.Message, fields map[string]string, derive func(current R) error,
+) *cobra.Command {
 	var labels cliflag.Labels
 	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "set NAME", command.Takes("NAME"), completion.Args(k.Session, Names[R])
 	format := cliflag.AddFormat(cmd)
@@ -111,6 +133,13 @@ func (k Commands[R]) Set(cmd *cobra.Command, spec proto.Message, fields map[stri
 		}
 		if err := changeMeta(cmd, labels, old.GetMeta()); err != nil {
 			return err
+		}
+		if derive != nil {
+			if err := derive(old); err != nil {
+				return err
+			}
+		} else if len(labels) == 0 {
+			old.GetMeta().Revision = 0 // A concurrent change of another field is no conflict.
 		}
 		updated, warnings, err := client.Update(ctx, c, k.resource(old.GetMeta(), spec), paths...)
 		if err != nil {

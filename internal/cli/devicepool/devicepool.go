@@ -18,7 +18,7 @@ import (
 
 // NewCommand returns the "argon device-pool" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	pools := crud.Commands[pool]{Session: sess, Columns: columns}
+	pools := crud.Commands[pool]{Session: sess, Columns: columns, Details: details}
 	return command.Group("device-pool", "Pass PCI and USB devices through to machines",
 		`  argon device-pool devices
   argon device-pool create gpu --pci 10de:2204
@@ -26,7 +26,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		devicesCommand(sess),
 		createCommand(pools),
 		pools.List(&cobra.Command{Short: "List device pools", Example: "  argon device-pool ls"}),
-		pools.Show(&cobra.Command{Short: "Show a pool and its devices", Example: "  argon device-pool show gpu"}, details),
+		pools.Show(&cobra.Command{Short: "Show a pool and its devices", Example: "  argon device-pool show gpu"}),
 		setCommand(pools),
 		pools.Remove(&cobra.Command{Short: "Remove device pools that no machine uses", Example: "  argon device-pool rm gpu"}),
 	)
@@ -77,5 +77,5 @@ func setCommand(pools crud.Commands[pool]) *cobra.Command {
 		Long:    "Replaces the given lists. An empty value clears a list. Running machines keep\ntheir devices.",
 		Example: "  argon device-pool set gpu --grant research,video",
 	}
-	return pools.Set(cmd, addSpecFlags(cmd), specFields)
+	return pools.Set(cmd, addSpecFlags(cmd), specFields, nil)
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -95,10 +96,29 @@ func permission(m protoreflect.MethodDescriptor) string {
 	if p == nil {
 		return ""
 	}
-	words := func(value fmt.Stringer) string {
-		_, name, _ := strings.Cut(value.String(), "_")
-		return strings.ToLower(strings.ReplaceAll(name, "_", " "))
+	if p.GetPerKind() {
+		return "that of the [kind](#resource)"
 	}
+	return fmt.Sprintf("%s: %s (%s)", p.GetResource(), words(p.GetVerb()), callers(p))
+}
+
+// kindText describes the kind that a message declares, or returns "".
+func kindText(m protoreflect.MessageDescriptor) string {
+	k := schema.KindOfMessage(m)
+	if k == nil {
+		return ""
+	}
+	const text = "The kind's name is `%s`. A %s may read it, and a %s may write it.\n\n"
+	return fmt.Sprintf(text, k.GetName(), callers(k.GetRead()), callers(k.GetWrite()))
+}
+
+func words(value fmt.Stringer) string {
+	_, name, _ := strings.Cut(value.String(), "_")
+	return strings.ToLower(strings.ReplaceAll(name, "_", " "))
+}
+
+// callers describes who has a permission.
+func callers(p *argonv1.Permission) string {
 	who, role := words(p.GetAudience()), record.FormatEnum(p.GetRole())
 	switch p.GetScope() {
 	case argonv1.AccessScope_ACCESS_SCOPE_PROJECT:
@@ -110,7 +130,7 @@ func permission(m protoreflect.MethodDescriptor) string {
 	case argonv1.AccessScope_ACCESS_SCOPE_SELF:
 		who = "own account, or cluster admin"
 	}
-	return fmt.Sprintf("%s: %s (%s)", p.GetResource(), words(p.GetVerb()), who)
+	return who
 }
 
 // writeTypes writes the documentation for each message and its nested types, followed by the
@@ -131,7 +151,7 @@ func writeTypes(b *strings.Builder, messages protoreflect.MessageDescriptors, en
 			}
 			rows = append(rows, []string{"`" + f.JSONName() + "`", fieldType(f), markdown(text)})
 		}
-		b.WriteString(heading(m) + cmp.Or(table([]string{"Field", "Type", "Description"}, rows), "No fields.\n\n"))
+		b.WriteString(heading(m) + kindText(m) + cmp.Or(table([]string{"Field", "Type", "Description"}, rows), "No fields.\n\n"))
 		writeTypes(b, m.Messages(), m.Enums())
 	}
 	for e := range each(enums) {

@@ -10,12 +10,12 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/quarantine"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/backups"
-	"github.com/argon-cluster/argon/internal/catalog/quarantine"
-	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 )
 
 const (
@@ -28,7 +28,7 @@ const (
 
 // Leader starts scheduled jobs, assigns jobs to servers, and deletes old job records.
 type Leader struct {
-	Env *resource.Env
+	Env   *resource.Env
 	Guard *quarantine.Guard
 }
 
@@ -112,5 +112,5 @@ func (l Leader) fire(ctx context.Context, st *catalog.State, owner catalog.Recor
 	}
 	ctx, cancel := l.Env.Store.WithTimeout(ctx)
 	defer cancel()
-	return errors.Join(l.Env.Store.Txn().Put(owner).Commit(ctx), l.Env.View.Sync(ctx))
+	return errors.Join(l.Env.Store.TxnOn(st).Put(owner).Commit(ctx), l.Env.View.Sync(ctx))
 }

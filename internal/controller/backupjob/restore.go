@@ -290,7 +290,7 @@ func (r *restorer) replaced(st *catalog.State) (backupplan.Workload, error) {
 func (r *restorer) dryRun(ctx context.Context) error {
 	st, err := r.CurrentState(ctx)
 	if err == nil {
-		_, err = r.DryRun(ctx, st, func(st *catalog.State, txn *catalog.Txn) error { return (&plan{restorer: r, txn: txn}).build(st) })
+		_, err = r.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error { return (&plan{restorer: r, txn: txn}).build(st) })
 	}
 	return err
 }

@@ -155,11 +155,8 @@ func (r *restorer) dropForeignGrants(st *catalog.State, from schema.Object) {
 	})
 }
 
-func (r *restorer) restoreGroup(ctx context.Context, st *catalog.State, saved *argonv1.Group) error {
-	spec := cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.GroupSpec{})
-	r.dropForeignGrants(st, &argonv1.Group{Spec: spec})
-	_, err := access.Service{Env: r.Env}.CreateGroup(ctx, &argonv1.CreateGroupRequest{Name: saved.GetMeta().GetName(), Spec: spec})
-	return err
+func (r *restorer) restoreGroup(ctx context.Context, _ *catalog.State, saved *catalogv1.Group) error {
+	return r.createResource(ctx, access.GroupKind(), saved)
 }
 
 // restoreUser creates a user with the saved password and second factor. The account is disabled,
@@ -232,12 +229,12 @@ func (r *restorer) createResource(ctx context.Context, k standard.Kind, saved sc
 }
 
 // restorePolicy creates a paused policy, so that a half-recovered cluster makes no backups.
-func (r *restorer) restorePolicy(ctx context.Context, _ *catalog.State, saved *argonv1.BackupPolicy) error {
+func (r *restorer) restorePolicy(ctx context.Context, _ *catalog.State, saved *catalogv1.BackupPolicy) error {
 	name, spec := saved.GetMeta().GetName(), cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.BackupPolicySpec{})
 	if spec.Paused = true; name == r.backup.GetPolicy() { // The target may have another name here.
 		spec.Target = r.spec.GetTarget()
 	}
-	_, err := backups.Policies{Env: r.Env}.CreateBackupPolicy(ctx, &argonv1.CreateBackupPolicyRequest{Name: name, Spec: spec})
+	err := r.createResource(ctx, backups.PolicyKind(), &catalogv1.BackupPolicy{Meta: saved.GetMeta(), Spec: spec})
 	if err == nil {
 		r.notef("backup policy %s is paused: check the settings of its target, and resume it once the recovery is complete", name)
 	}

@@ -77,21 +77,26 @@ func (s Service) update(ctx context.Context, plan func(*catalog.State, *catalog.
 		if err := plan(st, txn); err != nil {
 			return err
 		}
-		next, _ := txn.Preview(st)
-		before, after := clusterAdmins(st), clusterAdmins(next)
-		if len(after) >= len(before) {
-			return nil
-		}
-		if len(after) == 0 {
-			return errLastAdmin(before[0])
-		}
-		// Conflict with a concurrent change that demotes the remaining admin.
-		txn.Touch(after[0])
-		for _, g := range authz.GroupsOf(next, after[0]) {
-			txn.Touch(g)
-		}
-		return nil
+		return keepAnAdmin(st, txn)
 	})
+}
+
+// keepAnAdmin refuses a transaction that leaves no cluster admin.
+func keepAnAdmin(st *catalog.State, txn *catalog.Txn) error {
+	next, _ := txn.Preview(st)
+	before, after := clusterAdmins(st), clusterAdmins(next)
+	if len(after) >= len(before) {
+		return nil
+	}
+	if len(after) == 0 {
+		return errLastAdmin(before[0])
+	}
+	// Conflict with a concurrent change that demotes the remaining admin.
+	txn.Touch(after[0])
+	for _, g := range authz.GroupsOf(next, after[0]) {
+		txn.Touch(g)
+	}
+	return nil
 }
 
 func clusterAdmins(st *catalog.State) (admins []*argonv1.User) {

@@ -7,19 +7,19 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // subject is an editable copy of a user or a group.
 type subject struct {
-	record interface {
-		catalog.Record
-		record.Named
-	}
+	record      schema.Object
 	user, group string
 	roles       *[]*argonv1.RoleBinding
 }
@@ -29,7 +29,7 @@ func userSubject(u *argonv1.User) subject {
 	return subject{record: u, user: u.GetMeta().GetName(), roles: &u.Spec.Roles}
 }
 
-func groupSubject(g *argonv1.Group) subject {
+func groupSubject(g *catalogv1.Group) subject {
 	g = proto.CloneOf(g)
 	return subject{record: g, group: g.GetMeta().GetName(), roles: &g.Spec.Roles}
 }
@@ -71,22 +71,17 @@ func administers(rights authz.Rights, b *argonv1.RoleBinding) bool {
 	return rights.Cluster == authz.Admin || !b.GetCluster() && rights.In(record.ProjectKey(b.GetProject())) == authz.Admin
 }
 
-// planBindings validates the role bindings of one user or group.
-func planBindings(st *catalog.State, txn *catalog.Txn, bindings []*argonv1.RoleBinding) error {
+// checkBindings validates the role bindings of one user or group.
+func checkBindings(bindings ...*argonv1.RoleBinding) error {
 	seen := map[string]bool{}
 	for _, b := range bindings {
-		p := st.ProjectByKey(record.ProjectKey(b.GetProject()))
 		switch {
 		case b.GetRole() == authz.None || !resource.IsKnownEnum(b.GetRole()):
 			return resource.Invalidf("invalid role (want viewer, operator, editor or admin)")
 		case b.GetCluster() == (b.GetProject() != ""):
 			return resource.Invalidf("a role applies either to one project or to the cluster")
-		case p == nil:
-			return resource.NotFound(catalog.KindProject, b.GetProject())
 		case seen[b.GetProject()]:
 			return resource.Invalidf("%s is the second role in the same scope: keep only the highest role", authz.Describe(b))
-		case keyOf(p) != "":
-			txn.Touch(p) // conflicts with a concurrent removal
 		}
 		seen[b.GetProject()] = true
 	}
@@ -119,15 +114,20 @@ func (s Service) changeRoles(ctx context.Context, req RoleRequest, change func([
 			return resource.Errorf(resource.ReasonNotAllowed, "changing who is %s requires the admin role there", authz.Describe(req.GetBinding()))
 		}
 		sub, err := findSubject(st, req)
-		if err := cmp.Or(err, planBindings(st, txn, []*argonv1.RoleBinding{req.GetBinding()})); err != nil {
+		if err := cmp.Or(err, checkBindings(req.GetBinding())); err != nil {
 			return err
 		}
 		if *sub.roles, err = change(*sub.roles); err != nil {
 			return err
 		}
+		w := standard.Write{Env: s.Env, State: st, Txn: txn}
+		if sub.group != "" {
+			_, err := w.Update(ctx, GroupKind(), sub.record, "spec.roles")
+			return err
+		}
 		s.Env.SetChangedBy(ctx, st, sub.record.GetMeta())
 		txn.Put(sub.record)
-		return nil
+		return w.ResolveReferences(nil, sub.record)
 	})
 	return err
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // AdminUser is the user as whom the admin socket creates login links, tokens and certificates.
@@ -66,14 +67,10 @@ func (s Service) CreateUser(ctx context.Context, req *argonv1.CreateUserRequest)
 
 func planUser(st *catalog.State, txn *catalog.Txn, spec *argonv1.UserSpec) error {
 	spec.Groups = distinct(spec.GetGroups())
-	for _, name := range spec.GetGroups() {
-		g, ok := resource.ByName(&st.Groups, name)
-		if !ok {
-			return resource.NotFound(catalog.KindGroup, name)
-		}
-		txn.Touch(g) // conflicts with a concurrent removal
+	if err := (standard.Write{State: st, Txn: txn}).ResolveReferences(nil, &argonv1.User{Spec: spec}); err != nil {
+		return err
 	}
-	return cmp.Or(CheckText("display name", spec.GetDisplayName()), planBindings(st, txn, spec.GetRoles()))
+	return cmp.Or(CheckText("display name", spec.GetDisplayName()), checkBindings(spec.GetRoles()...))
 }
 
 // ListUsers returns the users in name order.

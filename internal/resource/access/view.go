@@ -8,11 +8,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/auth/tenancy"
 )
 
 // ProjectViews returns the projects in which the caller has a role, in name order.
@@ -66,16 +66,6 @@ func UserView(st *catalog.State, u *argonv1.User) *argonv1.UserView {
 	}
 	for _, key := range slices.Sorted(maps.Keys(rights.Projects)) {
 		v.Roles = append(v.Roles, &argonv1.RoleBinding{Role: rights.Projects[key], Project: record.ProjectName(key)})
-	}
-	return v
-}
-
-func groupView(st *catalog.State, g *argonv1.Group) *argonv1.GroupView {
-	v := &argonv1.GroupView{Group: g}
-	for u := range catalog.NamedFrom(&st.Users, "") {
-		if authz.IsMember(st, u, g) {
-			v.Members = append(v.Members, u.GetMeta().GetName())
-		}
 	}
 	return v
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
@@ -281,31 +282,19 @@ func (s Targets) RemoveBackupTarget(ctx context.Context, req *argonv1.RemoveBack
 		if err != nil {
 			return err
 		}
-		if user := targetUser(st, req.GetName()); user != "" {
-			return resource.Errorf(resource.ReasonInUse, "backup target %s is in use by %s", req.GetName(), user)
+		w := standard.Write{Env: s.Env, State: st, Txn: txn}
+		if err := w.ReleaseReferences(ctx, catalog.KindBackupTarget, req.GetName()); err != nil {
+			return err
+		}
+		for j := range st.BackupJobs.Values() {
+			if j.GetTarget() == req.GetName() && record.JobActive(j) {
+				const busy = "backup target %s is in use by job %s: wait for the job, or cancel it"
+				return resource.Errorf(resource.ReasonInUse, busy, req.GetName(), j.GetMeta().GetName())
+			}
 		}
 		secrets.DeleteInternal(st, txn.Delete(t), secretName(t))
 		return nil
 	})
-}
-
-func targetUser(st *catalog.State, name string) string {
-	for p := range st.BackupPolicies.Values() {
-		if p.GetSpec().GetTarget() == name {
-			return "policy " + p.GetMeta().GetName() + ": remove or change the policy first"
-		}
-	}
-	for j := range st.BackupJobs.Values() {
-		if j.GetTarget() == name && record.JobActive(j) {
-			return "job " + j.GetMeta().GetName() + ": wait for the job, or cancel it"
-		}
-	}
-	for v := range st.Volumes.Values() {
-		if v.GetRestore().GetTarget() == name && !v.GetRemoving() {
-			return "the restore of volume " + record.QualifiedName(v)
-		}
-	}
-	return ""
 }
 
 // find returns the record that a request names, if it is unchanged since the request's revision.

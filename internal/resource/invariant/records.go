@@ -15,7 +15,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/shares"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
-	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // This file has one function with the invariants of each kind of record.
@@ -33,9 +32,9 @@ func checkRecords(r *report, st *catalog.State) {
 	each(r, st, catalog.KindFirewallRule, &st.Firewall, checkFirewallRule)
 	each(r, st, catalog.KindFloatingIP, &st.FloatingIPs, checkFloatingIP)
 	each(r, st, catalog.KindProject, &st.Projects, checkProject)
-	each(r, st, catalog.KindUser, &st.Users, checkUser)
+	each(r, st, catalog.KindUser, &st.Users, noRules)
 	each(r, st, catalog.KindGroup, &st.Groups, noRules)
-	each(r, st, catalog.KindBackupPolicy, &st.BackupPolicies, checkBackupPolicy)
+	each(r, st, catalog.KindBackupPolicy, &st.BackupPolicies, noRules)
 	each(r, st, catalog.KindBackupJob, &st.BackupJobs, checkBackupJob)
 	each(r, st, catalog.KindTask, &st.Tasks, checkTask)
 	each(r, st, catalog.KindDevicePool, &st.DevicePools, noRules)
@@ -196,18 +195,6 @@ func checkProject(s subject, p *argonv1.Project) {
 	if _, err := tenancy.CheckQuota(p.GetSpec().GetQuota(), tenancy.Usage{}, used); err != nil {
 		s.add(Warning, Quota, "uses more than its quota") // An administrator may have lowered the quota.
 	}
-}
-
-func checkUser(s subject, u *argonv1.User) {
-	for _, name := range u.GetSpec().GetGroups() {
-		s.needs(catalog.KindGroup, name, catalog.Named(&s.st.Groups, name) != nil)
-	}
-}
-
-func checkBackupPolicy(s subject, p *argonv1.BackupPolicy) {
-	s.validate(appplan.CheckSchedule(p.GetSpec().GetSchedule(), p.GetSpec().GetTimeZone()))
-	target := p.GetSpec().GetTarget()
-	s.needs(catalog.KindBackupTarget, target, catalog.Named(&s.st.BackupTargets, target) != nil)
 }
 
 func checkBackupJob(s subject, j *argonv1.BackupJob) {

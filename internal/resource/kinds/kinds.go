@@ -2,6 +2,8 @@
 package kinds
 
 import (
+	"github.com/argon-cluster/argon/internal/resource/access"
+	"github.com/argon-cluster/argon/internal/resource/backups"
 	"github.com/argon-cluster/argon/internal/resource/devicepools"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 )
@@ -9,6 +11,8 @@ import (
 // All returns the rules of every kind in argonv1.Resource.
 func All() standard.Kinds {
 	return standard.Kinds{
+		access.GroupKind(),
+		backups.PolicyKind(),
 		devicepools.Kind(),
 	}
 }

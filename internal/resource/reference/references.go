@@ -25,7 +25,6 @@ var referenceFields = map[protoreflect.FullName]string{
 	"argon.v1.Container.image_id":                  "app image",
 	"argon.v1.ShareMount.name":                     "share",
 	"argon.v1.ShareSpec.network_id":                catalog.KindNetwork,
-	"argon.v1.BackupPolicySpec.target":             catalog.KindBackupTarget,
 	"argon.v1.SecretRef.name":                      catalog.KindSecret,
 	"argon.v1.CreateMachineRequest.image":          catalog.KindImage,
 	"argon.v1.CreateVolumeRequest.image":           catalog.KindImage,

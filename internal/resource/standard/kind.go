@@ -4,7 +4,7 @@
 //
 // Every write takes the same steps. The transport has already decoded and authorized the request.
 //
-//	merge the mask → validate → resolve references → the kind's plan → admit → commit one transaction
+//	merge the mask → set defaults → validate → resolve references → the kind's plan → admit → commit one transaction
 package standard
 
 import (
@@ -19,10 +19,14 @@ import (
 // Rules holds the rules of a kind that the schema cannot declare. R is the stored record, and P is the public resource.
 // Each function is optional, may run several times for one request, and must have no effect outside its arguments.
 type Rules[R, P schema.Object] struct {
+	// Default fills in the computed fields of a spec that are empty.
+	Default func(context.Context, *catalog.State, R) error
 	// Validate checks the rules between the fields of a spec. It also runs on stored records.
 	Validate func(R) error
 	// Plan checks a valid record against the cluster, and sets its fields outside the spec. old is nil at creation.
 	Plan func(ctx context.Context, w Write, old, r R) error
+	// Admit checks the whole transaction after a creation, an update or a deletion has been added.
+	Admit func(*catalog.State, *catalog.Txn) error
 	// Show adds the status to out, which has copies of the meta and the spec of r, and removes what the caller must not
 	// see. It reports whether the caller may see the resource at all.
 	Show func(ctx context.Context, st *catalog.State, r R, out P) bool
@@ -33,14 +37,23 @@ type Rules[R, P schema.Object] struct {
 // Kind is the Rules of any kind.
 type Kind interface {
 	name() string
+	setDefaults(ctx context.Context, st *catalog.State, r schema.Object) error
 	validate(r schema.Object) error
 	plan(ctx context.Context, w Write, old, r schema.Object) error
-	// show returns the resource of a record, or nil if the caller may not see it.
+	admit(w Write) error
+	// show returns the resource of a record, or nil if r is nil or the caller may not see it.
 	show(ctx context.Context, st *catalog.State, r schema.Object) schema.Object
 	warn(shown schema.Object) []string
 }
 
 func (Rules[R, P]) name() string { return schema.KindFor[P]() }
+
+func (k Rules[R, P]) setDefaults(ctx context.Context, st *catalog.State, r schema.Object) error {
+	if k.Default == nil {
+		return nil
+	}
+	return k.Default(ctx, st, r.(R))
+}
 
 func (k Rules[R, P]) validate(r schema.Object) error {
 	if k.Validate == nil {
@@ -57,7 +70,17 @@ func (k Rules[R, P]) plan(ctx context.Context, w Write, old, r schema.Object) er
 	return k.Plan(ctx, w, was, r.(R))
 }
 
+func (k Rules[R, P]) admit(w Write) error {
+	if k.Admit == nil {
+		return nil
+	}
+	return k.Admit(w.State, w.Txn)
+}
+
 func (k Rules[R, P]) show(ctx context.Context, st *catalog.State, r schema.Object) schema.Object {
+	if r == nil {
+		return nil
+	}
 	out := schema.Fill(schema.New(k.name()), r.GetMeta(), schema.Spec(r))
 	if k.Show != nil && !k.Show(ctx, st, r.(R), out.(P)) {
 		return nil

@@ -4,15 +4,14 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
-	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/redact"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -27,7 +26,7 @@ type Mutation interface {
 func (s Service) CreateResource(
 	ctx context.Context, req *argonv1.CreateResourceRequest,
 ) (*argonv1.CreateResourceResponse, error) {
-	r, warnings, err := s.commitAndShow(ctx, req)
+	r, warnings, err := s.commit(ctx, req)
 	return &argonv1.CreateResourceResponse{Resource: r, Warnings: warnings}, err
 }
 
@@ -35,7 +34,7 @@ func (s Service) CreateResource(
 func (s Service) UpdateResource(
 	ctx context.Context, req *argonv1.UpdateResourceRequest,
 ) (*argonv1.UpdateResourceResponse, error) {
-	r, warnings, err := s.commitAndShow(ctx, req)
+	r, warnings, err := s.commit(ctx, req)
 	return &argonv1.UpdateResourceResponse{Resource: r, Warnings: warnings}, err
 }
 
@@ -43,120 +42,98 @@ func (s Service) UpdateResource(
 func (s Service) DeleteResource(
 	ctx context.Context, req *argonv1.DeleteResourceRequest,
 ) (*argonv1.DeleteResourceResponse, error) {
-	_, err := s.commit(ctx, req)
+	_, _, err := s.commit(ctx, req)
 	return &argonv1.DeleteResourceResponse{}, err
 }
 
 // Preview returns the state that a mutation would make of st, which may itself be a preview. It commits nothing.
 func (s Service) Preview(ctx context.Context, st *catalog.State, req Mutation) (*catalog.State, error) {
-	return s.Env.DryRun(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
-		_, err := s.plan(ctx, Write{s.Env, st, txn}, req)
+	k, err := s.kindIn(req)
+	if err != nil {
+		return nil, err
+	}
+	return s.Env.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
+		_, err := Write{s.Env, st, txn}.add(ctx, k, req)
 		return err
 	})
 }
 
-// plan adds a mutation to a transaction, and returns the record that it writes or deletes.
-func (s Service) plan(ctx context.Context, w Write, req Mutation) (schema.Object, error) {
-	kind, name := schema.Subject(req)
-	k, err := s.Kinds.Named(kind)
+func (s Service) kindIn(req proto.Message) (Kind, error) {
+	name, _ := schema.Subject(req)
+	return s.Kinds.Named(name)
+}
+
+// commit carries out a mutation. Except for a deletion, it returns the resource and the warnings about it.
+func (s Service) commit(ctx context.Context, req Mutation) (*argonv1.Resource, []string, error) {
+	k, err := s.kindIn(req)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
+	var id string
+	var after *catalog.State
+	plan := func(st *catalog.State, txn *catalog.Txn) (err error) {
+		id, err = Write{s.Env, st, txn}.addOnce(ctx, k, req)
+		if req.GetValidateOnly() {
+			after, _ = txn.Preview(st)
+		}
+		return err
+	}
+	err = s.Env.UpdateOrValidate(ctx, req.GetValidateOnly(), plan)
+	if _, isDeletion := req.(*argonv1.DeleteResourceRequest); err != nil || isDeletion {
+		return nil, nil, err
+	}
+	if !req.GetValidateOnly() {
+		if after, err = s.Env.CurrentState(ctx); err != nil {
+			return nil, nil, err
+		}
+	}
+	shown := k.show(ctx, after, after.ByID(k.name(), id))
+	if shown == nil {
+		const gone = "the request has succeeded, but the %s was then removed"
+		return nil, nil, resource.Errorf(resource.ReasonNotFound, gone, schema.Noun(k.name()))
+	}
+	return schema.Wrap(shown), k.warn(shown), nil
+}
+
+// add adds a mutation to the transaction, and returns the ID of its record.
+func (w Write) add(ctx context.Context, k Kind, req Mutation) (id string, err error) {
 	switch req := req.(type) {
 	case *argonv1.CreateResourceRequest:
 		return w.Create(ctx, k, schema.Unwrap(req.GetResource()))
 	case *argonv1.UpdateResourceRequest:
-		return w.Update(ctx, k, schema.Unwrap(req.GetResource()), updatedPaths(req)...)
+		return w.Update(ctx, k, schema.Unwrap(req.GetResource()), req.GetUpdateMask().GetPaths()...)
 	}
-	return w.delete(ctx, k, &argonv1.Meta{Name: name, Revision: req.(*argonv1.DeleteResourceRequest).GetRevision()})
+	deletion := req.(*argonv1.DeleteResourceRequest)
+	return w.delete(ctx, k, &argonv1.Meta{Name: deletion.GetName(), Revision: deletion.GetRevision()})
 }
 
-func updatedPaths(req *argonv1.UpdateResourceRequest) []string {
-	if req.GetUpdateMask() != nil {
-		return req.GetUpdateMask().GetPaths()
+// addOnce is like add, but adds nothing if a request with the same ID has been committed.
+func (w Write) addOnce(ctx context.Context, k Kind, req Mutation) (id string, err error) {
+	if req.GetRequestId() == "" {
+		return w.add(ctx, k, req)
 	}
-	populated := schema.PopulatedPaths(schema.Unwrap(req.GetResource()).ProtoReflect(), "")
-	return slices.DeleteFunc(populated, func(path string) bool { return !schema.IsWritable(path) })
-}
-
-// outcome is the result of a mutation.
-type outcome struct {
-	// id identifies the record.
-	id string
-	// planned is the state that the transaction was planned to produce. Its revisions are outdated.
-	planned *catalog.State
-}
-
-// commit carries out a mutation, unless an earlier attempt of the client has done so.
-func (s Service) commit(ctx context.Context, req Mutation) (out outcome, err error) {
-	attempt := func(st *catalog.State, txn *catalog.Txn) (err error) {
-		w := Write{s.Env, st, txn}
-		out.id, err = w.once(ctx, req, func() (schema.Object, error) { return s.plan(ctx, w, req) })
-		out.planned, _ = txn.Preview(st)
-		return err
-	}
-	err = s.Env.UpdateOrValidate(ctx, req.GetValidateOnly(), attempt)
-	if errors.Is(err, catalog.ErrExists) { // A concurrent request took the name. It may have been a twin of this one.
-		err = s.Env.UpdateOrValidate(ctx, req.GetValidateOnly(), attempt)
-	}
-	return out, err
-}
-
-// once calls plan and adds a receipt, unless the request has one. It returns the ID of the request's record.
-func (w Write) once(ctx context.Context, req Mutation, plan func() (schema.Object, error)) (string, error) {
 	// The admin sockets of all servers count as one caller, so that a retry can go to another server.
 	caller := cmp.Or(resource.UserOf(w.State, resource.CallerFrom(ctx)).GetMeta().GetId(), "admin")
-	if req.GetRequestId() != "" {
-		switch earlier, err := w.Env.Store.Receipt(ctx, caller, req.GetRequestId()); {
-		case err != nil:
-			return "", resource.QuorumError(ctx, err)
-		case earlier == nil:
-		case earlier.Digest != digest(ctx, req):
-			return "", resource.Invalidf("the request ID %.80q was already used for another request", req.GetRequestId())
-		default:
-			return earlier.RecordID, nil
-		}
+	content := digest(ctx, req)
+	switch earlier, err := w.Env.Store.Receipt(ctx, caller, req.GetRequestId()); {
+	case err != nil:
+		return "", resource.QuorumError(ctx, err)
+	case earlier != nil && earlier.Digest == content:
+		return earlier.RecordID, nil
+	case earlier != nil:
+		return "", resource.Invalidf("the request ID %.80q was already used for another request", req.GetRequestId())
 	}
-	r, err := plan()
-	if err != nil {
+	if id, err = w.add(ctx, k, req); err != nil {
 		return "", err
 	}
-	receipt := catalog.Receipt{Digest: digest(ctx, req), RecordID: r.GetMeta().GetId()}
-	if req.GetRequestId() != "" {
-		err = w.Txn.AddReceipt(ctx, caller, req.GetRequestId(), receipt)
-	}
-	return receipt.RecordID, err
+	return id, w.Txn.AddReceipt(ctx, caller, req.GetRequestId(), catalog.Receipt{Digest: content, RecordID: id})
 }
 
-// digest identifies the content of a request.
+// digest identifies the content of a request. It leaves out secrets, which could be guessed from a hash.
 func digest(ctx context.Context, req Mutation) string {
-	prefix := fmt.Appendln(nil, resource.ProjectFrom(ctx), proto.MessageName(req))
-	content, _ := proto.MarshalOptions{Deterministic: true}.MarshalAppend(prefix, req) // It has been decoded before.
+	m := redact.Message(req)
+	m.ProtoReflect().Clear(m.ProtoReflect().Descriptor().Fields().ByName("validate_only"))
+	prefix := fmt.Appendln(nil, resource.ProjectFrom(ctx), proto.MessageName(m))
+	content, _ := proto.MarshalOptions{Deterministic: true}.MarshalAppend(prefix, m) // It has been decoded before.
 	return fmt.Sprintf("%x", sha256.Sum256(content))
-}
-
-// commitAndShow returns the resource that a creation or an update has written, and the warnings about it.
-func (s Service) commitAndShow(ctx context.Context, req Mutation) (*argonv1.Resource, []string, error) {
-	kind, name := schema.Subject(req)
-	k, err := s.Kinds.Named(kind)
-	if err != nil {
-		return nil, nil, err
-	}
-	out, err := s.commit(ctx, req)
-	if err != nil {
-		return nil, nil, err
-	}
-	st := out.planned
-	if !req.GetValidateOnly() {
-		if st, err = s.Env.CurrentState(ctx); err != nil {
-			return nil, nil, err
-		}
-	}
-	if r := st.ByID(kind, out.id); r != nil {
-		if shown := k.show(ctx, st, r); shown != nil {
-			return schema.Wrap(shown), k.warn(shown), nil
-		}
-	}
-	is := resource.Object{Kind: kind, Name: name}
-	return nil, nil, resource.Errorf(resource.ReasonNotFound, "the request has succeeded, but %s was then removed", is)
 }

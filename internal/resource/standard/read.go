@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -18,6 +19,8 @@ import (
 type Service struct {
 	Env   *resource.Env
 	Kinds Kinds
+	// Watches counts the watches of each user. Only WatchResources needs it.
+	Watches *peerlimit.Counter
 }
 
 // GetResource returns one resource. A resource that the caller may not see does not exist (A2).
@@ -30,12 +33,11 @@ func (s Service) GetResource(ctx context.Context, req *argonv1.GetResourceReques
 	if err != nil {
 		return nil, err
 	}
-	if r := st.Lookup(k.name(), req.GetName()); r != nil {
-		if shown := k.show(ctx, st, r); shown != nil {
-			return &argonv1.GetResourceResponse{Resource: schema.Wrap(shown)}, nil
-		}
+	shown := k.show(ctx, st, st.Lookup(k.name(), req.GetName()))
+	if shown == nil {
+		return nil, resource.NotFound(k.name(), req.GetName())
 	}
-	return nil, resource.NotFound(k.name(), req.GetName())
+	return &argonv1.GetResourceResponse{Resource: schema.Wrap(shown)}, nil
 }
 
 // ListResources returns one page of the resources that the caller may see.
@@ -59,15 +61,16 @@ func (s Service) list(
 	visible := func(from string) iter.Seq[schema.Object] {
 		return func(yield func(schema.Object) bool) {
 			for r := range st.From(k.name(), from) {
+				if !resource.HasLabels(r.GetMeta().GetLabels(), req.GetSelector()) {
+					continue
+				}
 				if shown := k.show(ctx, st, r); shown != nil && !yield(shown) {
 					return
 				}
 			}
 		}
 	}
-	page, next, err := resource.Page(req, resource.WithPrefix(visible, req.GetNamePrefix()), func(r schema.Object) bool {
-		return resource.HasLabels(r.GetMeta().GetLabels(), req.GetSelector())
-	})
+	page, next, err := resource.Page(req, resource.WithPrefix(visible, req.GetNamePrefix()), func(schema.Object) bool { return true })
 	res := &argonv1.ListResourcesResponse{NextPageToken: next}
 	for _, r := range page {
 		res.Resources = append(res.Resources, schema.Wrap(r))
@@ -80,6 +83,11 @@ func (s Service) list(
 func (s Service) WatchResources(
 	ctx context.Context, req *argonv1.WatchResourcesRequest, stream resource.Sender[argonv1.WatchResourcesResponse],
 ) error {
+	end, err := s.Env.BeginWatch(ctx, s.Watches)
+	if err != nil {
+		return err
+	}
+	defer end()
 	query := &argonv1.ListResourcesRequest{Kind: req.GetKind(), NamePrefix: req.GetNamePrefix(), Selector: req.GetSelector()}
 	list := func(st *catalog.State) (*argonv1.ListResourcesResponse, error) { return s.list(ctx, st, query) }
 	var sent []*argonv1.Resource

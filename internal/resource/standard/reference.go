@@ -2,6 +2,7 @@ package standard
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -25,8 +26,8 @@ func Dangles(st *catalog.State, ref schema.Reference) bool {
 	return !isDefaultProject && st.Lookup(ref.Kind, ref.Name) == nil
 }
 
-// resolveReferences checks the references that r has and old lacks. old may be nil.
-func (w Write) resolveReferences(old, r schema.Object) error {
+// ResolveReferences checks the references that r has and old lacks. old may be nil.
+func (w Write) ResolveReferences(old, r schema.Object) error {
 	var had []schema.Reference
 	if old != nil {
 		had = schema.References(old)
@@ -68,6 +69,7 @@ func (w Write) ReleaseReferences(ctx context.Context, kind, name string) error {
 	for _, userKind := range slices.Sorted(maps.Keys(users)) {
 		lists = append(lists, describe.Names(schema.Noun(userKind), users[userKind]))
 	}
-	is := resource.Object{Kind: kind, Name: name}
-	return resource.Errorf(resource.ReasonInUse, "%s is used by %s", is, strings.Join(lists, " and "))
+	err := fmt.Errorf("%s %s is used by %s, which must be changed or removed first",
+		schema.Noun(kind), name, strings.Join(lists, " and "))
+	return resource.NewError(&argonv1.ErrorDetail{Reason: resource.ReasonInUse, Kind: kind, Name: name}, err)
 }

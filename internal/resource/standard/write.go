@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -23,58 +24,73 @@ type Write struct {
 }
 
 // Create adds a record with the name and the writable fields of from, which is a resource or a record.
-func (w Write) Create(ctx context.Context, k Kind, from schema.Object) (schema.Object, error) {
+func (w Write) Create(ctx context.Context, k Kind, from schema.Object) (id string, err error) {
 	name := from.GetMeta().GetName()
 	if err := resource.CheckName(k.name(), name); err != nil {
-		return nil, err
+		return "", err
 	}
 	if w.State.Lookup(k.name(), name) != nil {
-		return nil, resource.AlreadyExists(k.name(), name)
+		return "", resource.AlreadyExists(k.name(), name)
 	}
-	meta := w.State.NewMeta(name)
-	if !catalog.OwnedByProjects(k.name()) {
-		meta.Project = ""
+	r := w.State.NewRecord(k.name(), name)
+	if err := w.prepare(ctx, k, nil, r, from, schema.Writable()); err != nil {
+		return "", err
 	}
-	meta.Generation = 1
-	r := schema.Fill(catalog.NewRecord(k.name()), meta, schema.Spec(from))
-	if err := merge(k, r, from, schema.Writable()); err != nil {
-		return nil, err
-	}
-	if err := w.applyRules(ctx, k, nil, r); err != nil {
-		return nil, err
-	}
-	w.Txn.CreateWithSpec(r)
-	return r, nil
+	r.GetMeta().Generation = 1
+	w.Txn.CreateUnchecked(r)
+	return r.GetMeta().GetId(), k.admit(w)
 }
 
-// Update copies the fields at the given paths to the record that has the name of from.
-func (w Write) Update(ctx context.Context, k Kind, from schema.Object, paths ...string) (schema.Object, error) {
+// Update copies the fields at the given paths to the record that has the name of from. Without paths, it copies the
+// populated fields.
+func (w Write) Update(ctx context.Context, k Kind, from schema.Object, paths ...string) (id string, err error) {
 	old, err := w.find(k, from.GetMeta())
 	if err != nil {
-		return nil, err
+		return "", err
 	}
-	r := schema.Fill(proto.CloneOf(old), old.GetMeta(), schema.Spec(old))
-	if err := merge(k, r, from, paths); err != nil {
-		return nil, err
+	if len(paths) == 0 {
+		outputOnly := func(path string) bool { return !schema.IsWritable(path) }
+		paths = slices.DeleteFunc(schema.PopulatedPaths(from.ProtoReflect(), ""), outputOnly)
 	}
-	if err := w.applyRules(ctx, k, old, r); err != nil {
-		return nil, err
+	r := proto.CloneOf(old)
+	if err := w.prepare(ctx, k, old, r, from, paths); err != nil {
+		return "", err
 	}
 	w.put(ctx, old, r)
-	return r, nil
+	return r.GetMeta().GetId(), k.admit(w)
 }
 
 // delete deletes the record that meta names.
-func (w Write) delete(ctx context.Context, k Kind, meta *argonv1.Meta) (schema.Object, error) {
+func (w Write) delete(ctx context.Context, k Kind, meta *argonv1.Meta) (id string, err error) {
 	old, err := w.find(k, meta)
 	if err != nil {
-		return nil, err
+		return "", err
 	}
 	if err := resource.CheckUnprotected(k.name(), old.GetMeta()); err != nil {
-		return nil, err
+		return "", err
+	}
+	if err := w.ReleaseReferences(ctx, k.name(), meta.GetName()); err != nil {
+		return "", err
 	}
 	w.Txn.Delete(old)
-	return old, w.ReleaseReferences(ctx, k.name(), meta.GetName())
+	return old.GetMeta().GetId(), k.admit(w)
+}
+
+// prepare takes the steps that creations and updates share. It modifies r. old is nil for a creation.
+func (w Write) prepare(ctx context.Context, k Kind, old, r, from schema.Object, paths []string) error {
+	if err := merge(r, from, paths); err != nil {
+		return invalid(k, r, err)
+	}
+	if err := k.setDefaults(ctx, w.State, r); err != nil {
+		return err
+	}
+	if err := Validate(k, r); err != nil {
+		return invalid(k, r, err)
+	}
+	if err := w.ResolveReferences(old, r); err != nil {
+		return err
+	}
+	return k.plan(ctx, w, old, r)
 }
 
 // find returns the record that meta names. It checks the ID and the revision, if meta has them.
@@ -91,39 +107,31 @@ func (w Write) find(k Kind, meta *argonv1.Meta) (schema.Object, error) {
 }
 
 // merge copies the fields at the given paths to a record.
-func merge(k Kind, r, from schema.Object, paths []string) error {
+func merge(r, from schema.Object, paths []string) error {
 	if project := from.GetMeta().GetProject(); project != "" && record.ProjectKey(project) != r.GetMeta().GetProject() {
-		return invalid(k, r, errors.New("meta.project is output only: the call selects the project"))
+		return errors.New("meta.project is output only: the call selects the project")
 	}
-	source := schema.Fill(catalog.NewRecord(k.name()), from.GetMeta(), schema.Spec(from))
+	source := schema.Fill(proto.CloneOf(r), from.GetMeta(), schema.Spec(from)) // SetField needs the record's type.
 	for _, path := range paths {
 		if !schema.IsWritable(path) {
-			return invalid(k, r, fmt.Errorf("cannot write %.80q (want %s)", path, strings.Join(schema.Writable(), ", ")))
+			return fmt.Errorf("cannot write %.80q (want %s)", path, strings.Join(schema.Writable(), ", "))
 		}
 		if err := schema.SetField(r.ProtoReflect(), source.ProtoReflect(), path); err != nil {
-			return invalid(k, r, err)
+			return err
 		}
 	}
-	return resource.SetLabels(k.name(), r.GetMeta(), r.GetMeta().GetLabels(), nil)
-}
-
-// applyRules holds the steps that creations and updates share. old is nil for a creation.
-func (w Write) applyRules(ctx context.Context, k Kind, old, r schema.Object) error {
-	if err := Validate(k, r); err != nil {
-		return invalid(k, r, err)
-	}
-	if err := w.resolveReferences(old, r); err != nil {
-		return err
-	}
-	return k.plan(ctx, w, old, r)
+	return resource.CheckLabels(r.GetMeta().GetLabels())
 }
 
 func (w Write) put(ctx context.Context, old, r schema.Object) {
+	if proto.Equal(old, r) {
+		return // The revisions that other clients hold stay valid.
+	}
 	if !proto.Equal(schema.Spec(old), schema.Spec(r)) {
 		r.GetMeta().Generation++
 	}
 	w.Env.SetChangedBy(ctx, w.State, r.GetMeta())
-	w.Txn.PutWithSpec(r)
+	w.Txn.PutUnchecked(r)
 }
 
 func invalid(k Kind, r schema.Object, err error) error {

@@ -13,13 +13,11 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/host/panics"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 const (
-	// MaxStreams is the number of streams that one user can have open on one server.
-	MaxStreams = 16
 	// flushInterval is the period over which changes are coalesced.
 	flushInterval     = 200 * time.Millisecond
 	heartbeatInterval = 2 * time.Second
@@ -43,12 +41,11 @@ type Watcher struct {
 
 // WatchCluster sends every object that the caller may read, and then every change.
 func (w Watcher) WatchCluster(ctx context.Context, _ *argonv1.WatchClusterRequest, to resource.Sender[response]) error {
-	st := w.Env.View.State()
-	user := resource.CallerName(st, w.Env.EntryServer(ctx), resource.CallerFrom(ctx))
-	if !w.Streams.Acquire(user, 1, MaxStreams) {
-		return resource.Errorf(resource.ReasonTooMany, "%s already has %d open watch streams: close some console tabs", user, MaxStreams)
+	end, err := w.Env.BeginWatch(ctx, w.Streams)
+	if err != nil {
+		return err
 	}
-	defer w.Streams.Release(user, 1)
+	defer end()
 
 	changed := w.Env.View.Changed()
 	status, err := w.status(ctx)

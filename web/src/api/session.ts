@@ -14,10 +14,13 @@ const callbackPath = "/login/callback";
 export const identity = signal<WhoAmIResponse | undefined>(undefined);
 
 /** A standard method that has been bound to a kind requires that kind's permission. */
-const permissionOf = (method: DescMethod & { requires?: Permission }) => method.requires ?? getOption(method, permission);
+const permissionOf = (method: DescMethod & { requires?: Permission }) =>
+  method.requires ?? getOption(method, permission);
 
 export const userName = () => identity.value?.user?.user?.meta?.name ?? "";
 export const hasRoles = () => Boolean(identity.value?.clusterRole || identity.value?.projects.length);
+/** Reports whether the user has a cluster role. Other users get no usage figures of servers. */
+export const seesCluster = () => Boolean(identity.value?.clusterRole);
 export const isProjectScoped = (method: DescMethod) => permissionOf(method).scope === AccessScope.PROJECT;
 
 /** Reports whether the user may call a method in a project, or in any project if none is given. */

@@ -1,4 +1,5 @@
 import { getOption, type MessageInitShape } from "@bufbuild/protobuf";
+import { type ComponentChildren } from "preact";
 import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { type Resource, ResourceSchema } from "@/gen/argon/v1/resource_service_pb";
@@ -22,8 +23,9 @@ interface Form<K extends Case> {
 /** Binds the standard methods to one kind, and returns its list and its actions. */
 export function resourceKind<K extends Case>(field: K, form: Form<K>) {
   const { name: kind, read, write } = getOption(ResourceSchema.field[field].message!, kindOption);
-  const list = { ...rpc.resource.listResources, requires: read };
+  const reading = <M>(method: M) => ({ ...method, requires: read });
   const writing = <M>(method: M) => ({ ...method, requires: write });
+  const list = reading(rpc.resource.listResources);
   const wrap = (meta: { name: string; revision?: bigint }, values: Values) =>
     ({ kind: { case: field, value: { meta, spec: form.spec(values) } } }) as ResourceInit;
   return {
@@ -31,6 +33,14 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
       const { data, error } = useQuery(list, { kind }, { refreshMs });
       return { rows: data?.resources.map((r) => r.kind.value as Kinds[K]), error };
     },
+    show: ({ meta }: Kinds[K], label: string, render: (current: Kinds[K]) => ComponentChildren) =>
+      meta &&
+      action(reading(rpc.resource.getResource), {
+        ...on(pinned(kind, meta), label, `${form.command} show`),
+        immediate: true,
+        request: () => ({ kind, name: meta.name }),
+        done: (r) => render(r.resource?.kind.value as Kinds[K]),
+      }),
     create: (label: string) =>
       action(writing(rpc.resource.createResource), {
         label,
@@ -38,11 +48,12 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
         fields: { name: nameField, ...form.fields() },
         request: (v) => ({ resource: wrap({ name: v.name }, v) }),
       }),
-    edit: ({ meta, spec }: Kinds[K]) =>
+    edit: ({ meta, spec }: Kinds[K], moreFlags: (values: Values) => string[] = () => []) =>
       meta &&
       action(writing(rpc.resource.updateResource), {
         ...on(pinned(kind, meta), "Edit", `${form.command} set`),
         edit: true,
+        command: (v) => [...form.command.split(" "), "set", meta.name, ...moreFlags(v)],
         fields: form.fields(spec),
         request: (v, { changed }) => ({
           resource: wrap(meta, v),

@@ -11,10 +11,12 @@ import { currentProject, href, pathOf } from "@/lib/router";
 import { appState } from "@/pages/apps/list";
 import { EventFeed } from "@/pages/events";
 import { machineState } from "@/pages/machines/actions";
-import { serversByZone, serverState, useServerColumns } from "@/pages/servers/list";
+import { serverState } from "@/pages/servers/detail";
+import { serversByZone, useServerColumns } from "@/pages/servers/list";
 import { VolumeActivity, volumeState } from "@/pages/storage/volumes";
 import { runningTasks, TaskProgress } from "@/pages/tasks";
-import { Bullets, Link, Notices, type Tone, toneOf } from "@/ui/display";
+import { Bullets, Link, Notices, toneOf } from "@/ui/display";
+import { type Tone } from "@/ui/toast";
 import { Card, Empty, Page } from "@/ui/layout";
 import { Table } from "@/ui/table";
 
@@ -158,7 +160,7 @@ export function OverviewPage() {
           good="running"
         />
         <Stat label="Volumes" to="/storage" states={live.volume.visible.map(volumeState)} good="healthy" />
-        {can(rpc.backup.listBackupPolicies) && (
+        {can(rpc.backup.listUncoveredSubjects) && (
           <a class="card" href={href("/backups/policies")}>
             <span class="muted">Backup policies</span>
             <span>

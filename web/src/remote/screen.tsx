@@ -9,7 +9,7 @@ import { keystrokes, layouts } from "@/remote/keymap";
 import { useMachineConnection } from "@/remote/reconnect";
 import { Failure } from "@/ui/display";
 import { FormField } from "@/ui/field";
-import { Dialog } from "@/ui/layout";
+import { Dialog } from "@/ui/dialog";
 import RFB from "@novnc/novnc";
 
 /** Faster typing overflows the buffer of a guest's keyboard controller. */

@@ -7,7 +7,7 @@ import { actionCount } from "@/lib/hooks";
 import { currentProject } from "@/lib/router";
 import { Form } from "@/ui/form";
 import { Icon } from "@/ui/icon";
-import { Dialog } from "@/ui/layout";
+import { Dialog } from "@/ui/dialog";
 import { toast, toastError } from "@/ui/toast";
 
 const openAction = signal<Action | undefined>(undefined);

@@ -4,9 +4,7 @@ import { type ComponentChildren } from "preact";
 import { type Choice, choices } from "@/lib/action";
 import { type Amount, bytes, relative } from "@/lib/format";
 import { href, param, setParam } from "@/lib/router";
-import { toast, toastError } from "@/ui/toast";
-
-export type Tone = "good" | "warn" | "bad" | "busy" | "idle";
+import { toast, toastError, type Tone } from "@/ui/toast";
 
 const tones: Record<string, Tone> = {};
 for (const state of ["running", "healthy", "up", "in sync", "ready", "succeeded", "active", "allow", "quiesced"])

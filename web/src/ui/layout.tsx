@@ -1,5 +1,5 @@
 import { type ComponentChildren, type ComponentType, Fragment } from "preact";
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { type Actions } from "@/lib/action";
 import { currentPath, href } from "@/lib/router";
 import { Buttons, Menu } from "@/ui/actions";
@@ -95,22 +95,6 @@ export function Tabs({ base, tabs }: { base: string; tabs: Record<string, Compon
         {active ? tabs[active] : <Empty>This page does not exist, or your role does not allow it.</Empty>}
       </Fragment>
     </>
-  );
-}
-
-/** A modal dialog. Without onClose, the user cannot close it. */
-export function Dialog({ title, onClose, children }: { title: string; onClose?(): void; children: ComponentChildren }) {
-  const ref = useRef<HTMLDialogElement>(null);
-  useLayoutEffect(() => {
-    const dialog = ref.current;
-    dialog?.showModal();
-    return () => dialog?.close();
-  }, []);
-  return (
-    <dialog ref={ref} aria-label={title} onClose={onClose ?? (() => ref.current?.showModal())}>
-      <h2>{title}</h2>
-      {children}
-    </dialog>
   );
 }
 

@@ -1,6 +1,7 @@
 import { signal } from "@preact/signals";
 import { errorText } from "@/api/client";
-import { type Tone } from "@/ui/display";
+
+export type Tone = "good" | "warn" | "bad" | "busy" | "idle";
 import { Icon } from "@/ui/icon";
 
 interface Toast {

@@ -46,12 +46,12 @@ type BackupDefinition struct {
 	Settings      *v1.Settings       `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
 	Projects      []*v1.Project      `protobuf:"bytes,10,rep,name=projects,proto3" json:"projects,omitempty"`
 	Users         []*v1.User         `protobuf:"bytes,11,rep,name=users,proto3" json:"users,omitempty"`
-	Groups        []*v1.Group        `protobuf:"bytes,12,rep,name=groups,proto3" json:"groups,omitempty"`
+	Groups        []*Group           `protobuf:"bytes,12,rep,name=groups,proto3" json:"groups,omitempty"`
 	Notifiers     []*v1.Notifier     `protobuf:"bytes,13,rep,name=notifiers,proto3" json:"notifiers,omitempty"`
 	DevicePools   []*DevicePool      `protobuf:"bytes,14,rep,name=device_pools,json=devicePools,proto3" json:"device_pools,omitempty"`
 	FirewallRules []*v1.FirewallRule `protobuf:"bytes,15,rep,name=firewall_rules,json=firewallRules,proto3" json:"firewall_rules,omitempty"`
 	FloatingIps   []*v1.FloatingIP   `protobuf:"bytes,16,rep,name=floating_ips,json=floatingIps,proto3" json:"floating_ips,omitempty"`
-	Policies      []*v1.BackupPolicy `protobuf:"bytes,17,rep,name=policies,proto3" json:"policies,omitempty"`
+	Policies      []*BackupPolicy    `protobuf:"bytes,17,rep,name=policies,proto3" json:"policies,omitempty"`
 	// The machines and instances to which firewall rules and floating IPs refer, and the app's instances.
 	Machines []*v1.Meta `protobuf:"bytes,18,rep,name=machines,proto3" json:"machines,omitempty"`
 	// The subjects that the backup's policy covered.
@@ -183,7 +183,7 @@ func (x *BackupDefinition) GetUsers() []*v1.User {
 	return nil
 }
 
-func (x *BackupDefinition) GetGroups() []*v1.Group {
+func (x *BackupDefinition) GetGroups() []*Group {
 	if x != nil {
 		return x.Groups
 	}
@@ -218,7 +218,7 @@ func (x *BackupDefinition) GetFloatingIps() []*v1.FloatingIP {
 	return nil
 }
 
-func (x *BackupDefinition) GetPolicies() []*v1.BackupPolicy {
+func (x *BackupDefinition) GetPolicies() []*BackupPolicy {
 	if x != nil {
 		return x.Policies
 	}
@@ -311,8 +311,7 @@ var File_argon_catalog_v1_backup_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1eargon/catalog/v1/records.proto\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\xfb\n" +
-	"\n" +
+	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1eargon/catalog/v1/records.proto\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\x8b\v\n" +
 	"\x10BackupDefinition\x12+\n" +
 	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x124\n" +
 	"\n" +
@@ -329,13 +328,13 @@ const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\bsettings\x18\t \x01(\v2\x12.argon.v1.SettingsR\bsettings\x12-\n" +
 	"\bprojects\x18\n" +
 	" \x03(\v2\x11.argon.v1.ProjectR\bprojects\x12$\n" +
-	"\x05users\x18\v \x03(\v2\x0e.argon.v1.UserR\x05users\x12'\n" +
-	"\x06groups\x18\f \x03(\v2\x0f.argon.v1.GroupR\x06groups\x120\n" +
+	"\x05users\x18\v \x03(\v2\x0e.argon.v1.UserR\x05users\x12/\n" +
+	"\x06groups\x18\f \x03(\v2\x17.argon.catalog.v1.GroupR\x06groups\x120\n" +
 	"\tnotifiers\x18\r \x03(\v2\x12.argon.v1.NotifierR\tnotifiers\x12?\n" +
 	"\fdevice_pools\x18\x0e \x03(\v2\x1c.argon.catalog.v1.DevicePoolR\vdevicePools\x12=\n" +
 	"\x0efirewall_rules\x18\x0f \x03(\v2\x16.argon.v1.FirewallRuleR\rfirewallRules\x127\n" +
-	"\ffloating_ips\x18\x10 \x03(\v2\x14.argon.v1.FloatingIPR\vfloatingIps\x122\n" +
-	"\bpolicies\x18\x11 \x03(\v2\x16.argon.v1.BackupPolicyR\bpolicies\x12*\n" +
+	"\ffloating_ips\x18\x10 \x03(\v2\x14.argon.v1.FloatingIPR\vfloatingIps\x12:\n" +
+	"\bpolicies\x18\x11 \x03(\v2\x1e.argon.catalog.v1.BackupPolicyR\bpolicies\x12*\n" +
 	"\bmachines\x18\x12 \x03(\v2\x0e.argon.v1.MetaR\bmachines\x121\n" +
 	"\acovered\x18\x13 \x03(\v2\x17.argon.v1.BackupSubjectR\acovered\x12S\n" +
 	"\vcovered_ids\x18\x14 \x03(\v22.argon.catalog.v1.BackupDefinition.CoveredIdsEntryR\n" +
@@ -383,12 +382,12 @@ var file_argon_catalog_v1_backup_proto_goTypes = []any{
 	(*v1.Settings)(nil),      // 12: argon.v1.Settings
 	(*v1.Project)(nil),       // 13: argon.v1.Project
 	(*v1.User)(nil),          // 14: argon.v1.User
-	(*v1.Group)(nil),         // 15: argon.v1.Group
+	(*Group)(nil),            // 15: argon.catalog.v1.Group
 	(*v1.Notifier)(nil),      // 16: argon.v1.Notifier
 	(*DevicePool)(nil),       // 17: argon.catalog.v1.DevicePool
 	(*v1.FirewallRule)(nil),  // 18: argon.v1.FirewallRule
 	(*v1.FloatingIP)(nil),    // 19: argon.v1.FloatingIP
-	(*v1.BackupPolicy)(nil),  // 20: argon.v1.BackupPolicy
+	(*BackupPolicy)(nil),     // 20: argon.catalog.v1.BackupPolicy
 	(*v1.Meta)(nil),          // 21: argon.v1.Meta
 	(*v1.BackupSubject)(nil), // 22: argon.v1.BackupSubject
 	(*v1.Registry)(nil),      // 23: argon.v1.Registry
@@ -407,12 +406,12 @@ var file_argon_catalog_v1_backup_proto_depIdxs = []int32{
 	12, // 10: argon.catalog.v1.BackupDefinition.settings:type_name -> argon.v1.Settings
 	13, // 11: argon.catalog.v1.BackupDefinition.projects:type_name -> argon.v1.Project
 	14, // 12: argon.catalog.v1.BackupDefinition.users:type_name -> argon.v1.User
-	15, // 13: argon.catalog.v1.BackupDefinition.groups:type_name -> argon.v1.Group
+	15, // 13: argon.catalog.v1.BackupDefinition.groups:type_name -> argon.catalog.v1.Group
 	16, // 14: argon.catalog.v1.BackupDefinition.notifiers:type_name -> argon.v1.Notifier
 	17, // 15: argon.catalog.v1.BackupDefinition.device_pools:type_name -> argon.catalog.v1.DevicePool
 	18, // 16: argon.catalog.v1.BackupDefinition.firewall_rules:type_name -> argon.v1.FirewallRule
 	19, // 17: argon.catalog.v1.BackupDefinition.floating_ips:type_name -> argon.v1.FloatingIP
-	20, // 18: argon.catalog.v1.BackupDefinition.policies:type_name -> argon.v1.BackupPolicy
+	20, // 18: argon.catalog.v1.BackupDefinition.policies:type_name -> argon.catalog.v1.BackupPolicy
 	21, // 19: argon.catalog.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
 	22, // 20: argon.catalog.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
 	4,  // 21: argon.catalog.v1.BackupDefinition.covered_ids:type_name -> argon.catalog.v1.BackupDefinition.CoveredIdsEntry

@@ -13,6 +13,7 @@ import (
 	v1 "github.com/argon-cluster/argon/api/argon/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -77,15 +78,135 @@ func (x *DevicePool) GetSpec() *v1.DevicePoolSpec {
 	return nil
 }
 
+type BackupPolicy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec  *v1.BackupPolicySpec   `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	// When the schedule last fired, or was last changed.
+	Scheduled     *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=scheduled,proto3" json:"scheduled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupPolicy) Reset() {
+	*x = BackupPolicy{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupPolicy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupPolicy) ProtoMessage() {}
+
+func (x *BackupPolicy) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupPolicy.ProtoReflect.Descriptor instead.
+func (*BackupPolicy) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *BackupPolicy) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *BackupPolicy) GetSpec() *v1.BackupPolicySpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *BackupPolicy) GetScheduled() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Scheduled
+	}
+	return nil
+}
+
+type Group struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Meta          *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec          *v1.GroupSpec          `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Group) Reset() {
+	*x = Group{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Group) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Group) ProtoMessage() {}
+
+func (x *Group) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Group.ProtoReflect.Descriptor instead.
+func (*Group) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Group) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *Group) GetSpec() *v1.GroupSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
 var File_argon_catalog_v1_records_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_records_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/catalog/v1/records.proto\x12\x10argon.catalog.v1\x1a\x1aargon/v1/device_pool.proto\x1a\x13argon/v1/meta.proto\"^\n" +
+	"\x1eargon/catalog/v1/records.proto\x12\x10argon.catalog.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"^\n" +
 	"\n" +
 	"DevicePool\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12,\n" +
-	"\x04spec\x18\x02 \x01(\v2\x18.argon.v1.DevicePoolSpecR\x04specB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
+	"\x04spec\x18\x02 \x01(\v2\x18.argon.v1.DevicePoolSpecR\x04spec\"\x9c\x01\n" +
+	"\fBackupPolicy\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
+	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupPolicySpecR\x04spec\x128\n" +
+	"\tscheduled\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tscheduled\"T\n" +
+	"\x05Group\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12'\n" +
+	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.GroupSpecR\x04specB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_argon_catalog_v1_records_proto_rawDescOnce sync.Once
@@ -99,20 +220,30 @@ func file_argon_catalog_v1_records_proto_rawDescGZIP() []byte {
 	return file_argon_catalog_v1_records_proto_rawDescData
 }
 
-var file_argon_catalog_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_argon_catalog_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_argon_catalog_v1_records_proto_goTypes = []any{
-	(*DevicePool)(nil),        // 0: argon.catalog.v1.DevicePool
-	(*v1.Meta)(nil),           // 1: argon.v1.Meta
-	(*v1.DevicePoolSpec)(nil), // 2: argon.v1.DevicePoolSpec
+	(*DevicePool)(nil),            // 0: argon.catalog.v1.DevicePool
+	(*BackupPolicy)(nil),          // 1: argon.catalog.v1.BackupPolicy
+	(*Group)(nil),                 // 2: argon.catalog.v1.Group
+	(*v1.Meta)(nil),               // 3: argon.v1.Meta
+	(*v1.DevicePoolSpec)(nil),     // 4: argon.v1.DevicePoolSpec
+	(*v1.BackupPolicySpec)(nil),   // 5: argon.v1.BackupPolicySpec
+	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
+	(*v1.GroupSpec)(nil),          // 7: argon.v1.GroupSpec
 }
 var file_argon_catalog_v1_records_proto_depIdxs = []int32{
-	1, // 0: argon.catalog.v1.DevicePool.meta:type_name -> argon.v1.Meta
-	2, // 1: argon.catalog.v1.DevicePool.spec:type_name -> argon.v1.DevicePoolSpec
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	3, // 0: argon.catalog.v1.DevicePool.meta:type_name -> argon.v1.Meta
+	4, // 1: argon.catalog.v1.DevicePool.spec:type_name -> argon.v1.DevicePoolSpec
+	3, // 2: argon.catalog.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
+	5, // 3: argon.catalog.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
+	6, // 4: argon.catalog.v1.BackupPolicy.scheduled:type_name -> google.protobuf.Timestamp
+	3, // 5: argon.catalog.v1.Group.meta:type_name -> argon.v1.Meta
+	7, // 6: argon.catalog.v1.Group.spec:type_name -> argon.v1.GroupSpec
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_argon_catalog_v1_records_proto_init() }
@@ -126,7 +257,7 @@ func file_argon_catalog_v1_records_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_catalog_v1_records_proto_rawDesc), len(file_argon_catalog_v1_records_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   1,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -62,19 +62,6 @@ const (
 	// AccessServiceRemoveUserProcedure is the fully-qualified name of the AccessService's RemoveUser
 	// RPC.
 	AccessServiceRemoveUserProcedure = "/argon.v1.AccessService/RemoveUser"
-	// AccessServiceCreateGroupProcedure is the fully-qualified name of the AccessService's CreateGroup
-	// RPC.
-	AccessServiceCreateGroupProcedure = "/argon.v1.AccessService/CreateGroup"
-	// AccessServiceListGroupsProcedure is the fully-qualified name of the AccessService's ListGroups
-	// RPC.
-	AccessServiceListGroupsProcedure = "/argon.v1.AccessService/ListGroups"
-	// AccessServiceGetGroupProcedure is the fully-qualified name of the AccessService's GetGroup RPC.
-	AccessServiceGetGroupProcedure = "/argon.v1.AccessService/GetGroup"
-	// AccessServiceSetGroupProcedure is the fully-qualified name of the AccessService's SetGroup RPC.
-	AccessServiceSetGroupProcedure = "/argon.v1.AccessService/SetGroup"
-	// AccessServiceRemoveGroupProcedure is the fully-qualified name of the AccessService's RemoveGroup
-	// RPC.
-	AccessServiceRemoveGroupProcedure = "/argon.v1.AccessService/RemoveGroup"
 	// AccessServiceGrantRoleProcedure is the fully-qualified name of the AccessService's GrantRole RPC.
 	AccessServiceGrantRoleProcedure = "/argon.v1.AccessService/GrantRole"
 	// AccessServiceRevokeRoleProcedure is the fully-qualified name of the AccessService's RevokeRole
@@ -106,11 +93,6 @@ type AccessServiceClient interface {
 	SetUser(context.Context, *v1.SetUserRequest) (*v1.SetUserResponse, error)
 	// Removes a user and revokes the user's sessions, API tokens and client certificates.
 	RemoveUser(context.Context, *v1.RemoveUserRequest) (*v1.RemoveUserResponse, error)
-	CreateGroup(context.Context, *v1.CreateGroupRequest) (*v1.CreateGroupResponse, error)
-	ListGroups(context.Context, *v1.ListGroupsRequest) (*v1.ListGroupsResponse, error)
-	GetGroup(context.Context, *v1.GetGroupRequest) (*v1.GetGroupResponse, error)
-	SetGroup(context.Context, *v1.SetGroupRequest) (*v1.SetGroupResponse, error)
-	RemoveGroup(context.Context, *v1.RemoveGroupRequest) (*v1.RemoveGroupResponse, error)
 	// Binds a role to a user or a group, and replaces the role that was bound in the same project.
 	// The caller must be an admin there.
 	GrantRole(context.Context, *v1.GrantRoleRequest) (*v1.GrantRoleResponse, error)
@@ -194,36 +176,6 @@ func NewAccessServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(accessServiceMethods.ByName("RemoveUser")),
 			connect.WithClientOptions(opts...),
 		),
-		createGroup: connect.NewClient[v1.CreateGroupRequest, v1.CreateGroupResponse](
-			httpClient,
-			baseURL+AccessServiceCreateGroupProcedure,
-			connect.WithSchema(accessServiceMethods.ByName("CreateGroup")),
-			connect.WithClientOptions(opts...),
-		),
-		listGroups: connect.NewClient[v1.ListGroupsRequest, v1.ListGroupsResponse](
-			httpClient,
-			baseURL+AccessServiceListGroupsProcedure,
-			connect.WithSchema(accessServiceMethods.ByName("ListGroups")),
-			connect.WithClientOptions(opts...),
-		),
-		getGroup: connect.NewClient[v1.GetGroupRequest, v1.GetGroupResponse](
-			httpClient,
-			baseURL+AccessServiceGetGroupProcedure,
-			connect.WithSchema(accessServiceMethods.ByName("GetGroup")),
-			connect.WithClientOptions(opts...),
-		),
-		setGroup: connect.NewClient[v1.SetGroupRequest, v1.SetGroupResponse](
-			httpClient,
-			baseURL+AccessServiceSetGroupProcedure,
-			connect.WithSchema(accessServiceMethods.ByName("SetGroup")),
-			connect.WithClientOptions(opts...),
-		),
-		removeGroup: connect.NewClient[v1.RemoveGroupRequest, v1.RemoveGroupResponse](
-			httpClient,
-			baseURL+AccessServiceRemoveGroupProcedure,
-			connect.WithSchema(accessServiceMethods.ByName("RemoveGroup")),
-			connect.WithClientOptions(opts...),
-		),
 		grantRole: connect.NewClient[v1.GrantRoleRequest, v1.GrantRoleResponse](
 			httpClient,
 			baseURL+AccessServiceGrantRoleProcedure,
@@ -269,11 +221,6 @@ type accessServiceClient struct {
 	getUser             *connect.Client[v1.GetUserRequest, v1.GetUserResponse]
 	setUser             *connect.Client[v1.SetUserRequest, v1.SetUserResponse]
 	removeUser          *connect.Client[v1.RemoveUserRequest, v1.RemoveUserResponse]
-	createGroup         *connect.Client[v1.CreateGroupRequest, v1.CreateGroupResponse]
-	listGroups          *connect.Client[v1.ListGroupsRequest, v1.ListGroupsResponse]
-	getGroup            *connect.Client[v1.GetGroupRequest, v1.GetGroupResponse]
-	setGroup            *connect.Client[v1.SetGroupRequest, v1.SetGroupResponse]
-	removeGroup         *connect.Client[v1.RemoveGroupRequest, v1.RemoveGroupResponse]
 	grantRole           *connect.Client[v1.GrantRoleRequest, v1.GrantRoleResponse]
 	revokeRole          *connect.Client[v1.RevokeRoleRequest, v1.RevokeRoleResponse]
 	listRoles           *connect.Client[v1.ListRolesRequest, v1.ListRolesResponse]
@@ -371,51 +318,6 @@ func (c *accessServiceClient) RemoveUser(ctx context.Context, req *v1.RemoveUser
 	return nil, err
 }
 
-// CreateGroup calls argon.v1.AccessService.CreateGroup.
-func (c *accessServiceClient) CreateGroup(ctx context.Context, req *v1.CreateGroupRequest) (*v1.CreateGroupResponse, error) {
-	response, err := c.createGroup.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListGroups calls argon.v1.AccessService.ListGroups.
-func (c *accessServiceClient) ListGroups(ctx context.Context, req *v1.ListGroupsRequest) (*v1.ListGroupsResponse, error) {
-	response, err := c.listGroups.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetGroup calls argon.v1.AccessService.GetGroup.
-func (c *accessServiceClient) GetGroup(ctx context.Context, req *v1.GetGroupRequest) (*v1.GetGroupResponse, error) {
-	response, err := c.getGroup.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetGroup calls argon.v1.AccessService.SetGroup.
-func (c *accessServiceClient) SetGroup(ctx context.Context, req *v1.SetGroupRequest) (*v1.SetGroupResponse, error) {
-	response, err := c.setGroup.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// RemoveGroup calls argon.v1.AccessService.RemoveGroup.
-func (c *accessServiceClient) RemoveGroup(ctx context.Context, req *v1.RemoveGroupRequest) (*v1.RemoveGroupResponse, error) {
-	response, err := c.removeGroup.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // GrantRole calls argon.v1.AccessService.GrantRole.
 func (c *accessServiceClient) GrantRole(ctx context.Context, req *v1.GrantRoleRequest) (*v1.GrantRoleResponse, error) {
 	response, err := c.grantRole.CallUnary(ctx, connect.NewRequest(req))
@@ -477,11 +379,6 @@ type AccessServiceHandler interface {
 	SetUser(context.Context, *v1.SetUserRequest) (*v1.SetUserResponse, error)
 	// Removes a user and revokes the user's sessions, API tokens and client certificates.
 	RemoveUser(context.Context, *v1.RemoveUserRequest) (*v1.RemoveUserResponse, error)
-	CreateGroup(context.Context, *v1.CreateGroupRequest) (*v1.CreateGroupResponse, error)
-	ListGroups(context.Context, *v1.ListGroupsRequest) (*v1.ListGroupsResponse, error)
-	GetGroup(context.Context, *v1.GetGroupRequest) (*v1.GetGroupResponse, error)
-	SetGroup(context.Context, *v1.SetGroupRequest) (*v1.SetGroupResponse, error)
-	RemoveGroup(context.Context, *v1.RemoveGroupRequest) (*v1.RemoveGroupResponse, error)
 	// Binds a role to a user or a group, and replaces the role that was bound in the same project.
 	// The caller must be an admin there.
 	GrantRole(context.Context, *v1.GrantRoleRequest) (*v1.GrantRoleResponse, error)
@@ -561,36 +458,6 @@ func NewAccessServiceHandler(svc AccessServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(accessServiceMethods.ByName("RemoveUser")),
 		connect.WithHandlerOptions(opts...),
 	)
-	accessServiceCreateGroupHandler := connect.NewUnaryHandlerSimple(
-		AccessServiceCreateGroupProcedure,
-		svc.CreateGroup,
-		connect.WithSchema(accessServiceMethods.ByName("CreateGroup")),
-		connect.WithHandlerOptions(opts...),
-	)
-	accessServiceListGroupsHandler := connect.NewUnaryHandlerSimple(
-		AccessServiceListGroupsProcedure,
-		svc.ListGroups,
-		connect.WithSchema(accessServiceMethods.ByName("ListGroups")),
-		connect.WithHandlerOptions(opts...),
-	)
-	accessServiceGetGroupHandler := connect.NewUnaryHandlerSimple(
-		AccessServiceGetGroupProcedure,
-		svc.GetGroup,
-		connect.WithSchema(accessServiceMethods.ByName("GetGroup")),
-		connect.WithHandlerOptions(opts...),
-	)
-	accessServiceSetGroupHandler := connect.NewUnaryHandlerSimple(
-		AccessServiceSetGroupProcedure,
-		svc.SetGroup,
-		connect.WithSchema(accessServiceMethods.ByName("SetGroup")),
-		connect.WithHandlerOptions(opts...),
-	)
-	accessServiceRemoveGroupHandler := connect.NewUnaryHandlerSimple(
-		AccessServiceRemoveGroupProcedure,
-		svc.RemoveGroup,
-		connect.WithSchema(accessServiceMethods.ByName("RemoveGroup")),
-		connect.WithHandlerOptions(opts...),
-	)
 	accessServiceGrantRoleHandler := connect.NewUnaryHandlerSimple(
 		AccessServiceGrantRoleProcedure,
 		svc.GrantRole,
@@ -643,16 +510,6 @@ func NewAccessServiceHandler(svc AccessServiceHandler, opts ...connect.HandlerOp
 			accessServiceSetUserHandler.ServeHTTP(w, r)
 		case AccessServiceRemoveUserProcedure:
 			accessServiceRemoveUserHandler.ServeHTTP(w, r)
-		case AccessServiceCreateGroupProcedure:
-			accessServiceCreateGroupHandler.ServeHTTP(w, r)
-		case AccessServiceListGroupsProcedure:
-			accessServiceListGroupsHandler.ServeHTTP(w, r)
-		case AccessServiceGetGroupProcedure:
-			accessServiceGetGroupHandler.ServeHTTP(w, r)
-		case AccessServiceSetGroupProcedure:
-			accessServiceSetGroupHandler.ServeHTTP(w, r)
-		case AccessServiceRemoveGroupProcedure:
-			accessServiceRemoveGroupHandler.ServeHTTP(w, r)
 		case AccessServiceGrantRoleProcedure:
 			accessServiceGrantRoleHandler.ServeHTTP(w, r)
 		case AccessServiceRevokeRoleProcedure:
@@ -710,26 +567,6 @@ func (UnimplementedAccessServiceHandler) SetUser(context.Context, *v1.SetUserReq
 
 func (UnimplementedAccessServiceHandler) RemoveUser(context.Context, *v1.RemoveUserRequest) (*v1.RemoveUserResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.RemoveUser is not implemented"))
-}
-
-func (UnimplementedAccessServiceHandler) CreateGroup(context.Context, *v1.CreateGroupRequest) (*v1.CreateGroupResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.CreateGroup is not implemented"))
-}
-
-func (UnimplementedAccessServiceHandler) ListGroups(context.Context, *v1.ListGroupsRequest) (*v1.ListGroupsResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.ListGroups is not implemented"))
-}
-
-func (UnimplementedAccessServiceHandler) GetGroup(context.Context, *v1.GetGroupRequest) (*v1.GetGroupResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.GetGroup is not implemented"))
-}
-
-func (UnimplementedAccessServiceHandler) SetGroup(context.Context, *v1.SetGroupRequest) (*v1.SetGroupResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.SetGroup is not implemented"))
-}
-
-func (UnimplementedAccessServiceHandler) RemoveGroup(context.Context, *v1.RemoveGroupRequest) (*v1.RemoveGroupResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AccessService.RemoveGroup is not implemented"))
 }
 
 func (UnimplementedAccessServiceHandler) GrantRole(context.Context, *v1.GrantRoleRequest) (*v1.GrantRoleResponse, error) {

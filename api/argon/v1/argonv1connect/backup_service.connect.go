@@ -53,24 +53,12 @@ const (
 	// BackupServiceRemoveBackupTargetProcedure is the fully-qualified name of the BackupService's
 	// RemoveBackupTarget RPC.
 	BackupServiceRemoveBackupTargetProcedure = "/argon.v1.BackupService/RemoveBackupTarget"
-	// BackupServiceCreateBackupPolicyProcedure is the fully-qualified name of the BackupService's
-	// CreateBackupPolicy RPC.
-	BackupServiceCreateBackupPolicyProcedure = "/argon.v1.BackupService/CreateBackupPolicy"
-	// BackupServiceListBackupPoliciesProcedure is the fully-qualified name of the BackupService's
-	// ListBackupPolicies RPC.
-	BackupServiceListBackupPoliciesProcedure = "/argon.v1.BackupService/ListBackupPolicies"
-	// BackupServiceGetBackupPolicyProcedure is the fully-qualified name of the BackupService's
-	// GetBackupPolicy RPC.
-	BackupServiceGetBackupPolicyProcedure = "/argon.v1.BackupService/GetBackupPolicy"
-	// BackupServiceSetBackupPolicyProcedure is the fully-qualified name of the BackupService's
-	// SetBackupPolicy RPC.
-	BackupServiceSetBackupPolicyProcedure = "/argon.v1.BackupService/SetBackupPolicy"
-	// BackupServiceRemoveBackupPolicyProcedure is the fully-qualified name of the BackupService's
-	// RemoveBackupPolicy RPC.
-	BackupServiceRemoveBackupPolicyProcedure = "/argon.v1.BackupService/RemoveBackupPolicy"
 	// BackupServiceRunBackupPolicyProcedure is the fully-qualified name of the BackupService's
 	// RunBackupPolicy RPC.
 	BackupServiceRunBackupPolicyProcedure = "/argon.v1.BackupService/RunBackupPolicy"
+	// BackupServiceListUncoveredSubjectsProcedure is the fully-qualified name of the BackupService's
+	// ListUncoveredSubjects RPC.
+	BackupServiceListUncoveredSubjectsProcedure = "/argon.v1.BackupService/ListUncoveredSubjects"
 	// BackupServiceCreateBackupProcedure is the fully-qualified name of the BackupService's
 	// CreateBackup RPC.
 	BackupServiceCreateBackupProcedure = "/argon.v1.BackupService/CreateBackup"
@@ -139,14 +127,10 @@ type BackupServiceClient interface {
 	SetBackupTarget(context.Context, *v1.SetBackupTargetRequest) (*v1.SetBackupTargetResponse, error)
 	// Removes a target and the cluster's copy of its key. The repository is left unchanged.
 	RemoveBackupTarget(context.Context, *v1.RemoveBackupTargetRequest) (*v1.RemoveBackupTargetResponse, error)
-	CreateBackupPolicy(context.Context, *v1.CreateBackupPolicyRequest) (*v1.CreateBackupPolicyResponse, error)
-	ListBackupPolicies(context.Context, *v1.ListBackupPoliciesRequest) (*v1.ListBackupPoliciesResponse, error)
-	GetBackupPolicy(context.Context, *v1.GetBackupPolicyRequest) (*v1.GetBackupPolicyResponse, error)
-	SetBackupPolicy(context.Context, *v1.SetBackupPolicyRequest) (*v1.SetBackupPolicyResponse, error)
-	// Removes a policy. Its backups are kept.
-	RemoveBackupPolicy(context.Context, *v1.RemoveBackupPolicyRequest) (*v1.RemoveBackupPolicyResponse, error)
 	// Starts a policy's backups now.
 	RunBackupPolicy(context.Context, *v1.RunBackupPolicyRequest) (*v1.RunBackupPolicyResponse, error)
+	// Lists the workloads and volumes that no active policy selects.
+	ListUncoveredSubjects(context.Context, *v1.ListUncoveredSubjectsRequest) (*v1.ListUncoveredSubjectsResponse, error)
 	// Starts a job that backs up one subject.
 	CreateBackup(context.Context, *v1.CreateBackupRequest) (*v1.CreateBackupResponse, error)
 	// Lists backups from the repositories, oldest first. A cluster admin who names no project gets the
@@ -236,40 +220,16 @@ func NewBackupServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(backupServiceMethods.ByName("RemoveBackupTarget")),
 			connect.WithClientOptions(opts...),
 		),
-		createBackupPolicy: connect.NewClient[v1.CreateBackupPolicyRequest, v1.CreateBackupPolicyResponse](
-			httpClient,
-			baseURL+BackupServiceCreateBackupPolicyProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("CreateBackupPolicy")),
-			connect.WithClientOptions(opts...),
-		),
-		listBackupPolicies: connect.NewClient[v1.ListBackupPoliciesRequest, v1.ListBackupPoliciesResponse](
-			httpClient,
-			baseURL+BackupServiceListBackupPoliciesProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("ListBackupPolicies")),
-			connect.WithClientOptions(opts...),
-		),
-		getBackupPolicy: connect.NewClient[v1.GetBackupPolicyRequest, v1.GetBackupPolicyResponse](
-			httpClient,
-			baseURL+BackupServiceGetBackupPolicyProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("GetBackupPolicy")),
-			connect.WithClientOptions(opts...),
-		),
-		setBackupPolicy: connect.NewClient[v1.SetBackupPolicyRequest, v1.SetBackupPolicyResponse](
-			httpClient,
-			baseURL+BackupServiceSetBackupPolicyProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("SetBackupPolicy")),
-			connect.WithClientOptions(opts...),
-		),
-		removeBackupPolicy: connect.NewClient[v1.RemoveBackupPolicyRequest, v1.RemoveBackupPolicyResponse](
-			httpClient,
-			baseURL+BackupServiceRemoveBackupPolicyProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("RemoveBackupPolicy")),
-			connect.WithClientOptions(opts...),
-		),
 		runBackupPolicy: connect.NewClient[v1.RunBackupPolicyRequest, v1.RunBackupPolicyResponse](
 			httpClient,
 			baseURL+BackupServiceRunBackupPolicyProcedure,
 			connect.WithSchema(backupServiceMethods.ByName("RunBackupPolicy")),
+			connect.WithClientOptions(opts...),
+		),
+		listUncoveredSubjects: connect.NewClient[v1.ListUncoveredSubjectsRequest, v1.ListUncoveredSubjectsResponse](
+			httpClient,
+			baseURL+BackupServiceListUncoveredSubjectsProcedure,
+			connect.WithSchema(backupServiceMethods.ByName("ListUncoveredSubjects")),
 			connect.WithClientOptions(opts...),
 		),
 		createBackup: connect.NewClient[v1.CreateBackupRequest, v1.CreateBackupResponse](
@@ -385,36 +345,32 @@ func NewBackupServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 
 // backupServiceClient implements BackupServiceClient.
 type backupServiceClient struct {
-	generateBackupKey  *connect.Client[v1.GenerateBackupKeyRequest, v1.GenerateBackupKeyResponse]
-	createBackupTarget *connect.Client[v1.CreateBackupTargetRequest, v1.CreateBackupTargetResponse]
-	listBackupTargets  *connect.Client[v1.ListBackupTargetsRequest, v1.ListBackupTargetsResponse]
-	getBackupTarget    *connect.Client[v1.GetBackupTargetRequest, v1.GetBackupTargetResponse]
-	setBackupTarget    *connect.Client[v1.SetBackupTargetRequest, v1.SetBackupTargetResponse]
-	removeBackupTarget *connect.Client[v1.RemoveBackupTargetRequest, v1.RemoveBackupTargetResponse]
-	createBackupPolicy *connect.Client[v1.CreateBackupPolicyRequest, v1.CreateBackupPolicyResponse]
-	listBackupPolicies *connect.Client[v1.ListBackupPoliciesRequest, v1.ListBackupPoliciesResponse]
-	getBackupPolicy    *connect.Client[v1.GetBackupPolicyRequest, v1.GetBackupPolicyResponse]
-	setBackupPolicy    *connect.Client[v1.SetBackupPolicyRequest, v1.SetBackupPolicyResponse]
-	removeBackupPolicy *connect.Client[v1.RemoveBackupPolicyRequest, v1.RemoveBackupPolicyResponse]
-	runBackupPolicy    *connect.Client[v1.RunBackupPolicyRequest, v1.RunBackupPolicyResponse]
-	createBackup       *connect.Client[v1.CreateBackupRequest, v1.CreateBackupResponse]
-	listBackups        *connect.Client[v1.ListBackupsRequest, v1.ListBackupsResponse]
-	getBackup          *connect.Client[v1.GetBackupRequest, v1.GetBackupResponse]
-	removeBackup       *connect.Client[v1.RemoveBackupRequest, v1.RemoveBackupResponse]
-	restoreBackup      *connect.Client[v1.RestoreBackupRequest, v1.RestoreBackupResponse]
-	verifyBackups      *connect.Client[v1.VerifyBackupsRequest, v1.VerifyBackupsResponse]
-	pruneBackups       *connect.Client[v1.PruneBackupsRequest, v1.PruneBackupsResponse]
-	recoverBackups     *connect.Client[v1.RecoverBackupsRequest, v1.RecoverBackupsResponse]
-	listBackupFiles    *connect.Client[v1.ListBackupFilesRequest, v1.ListBackupFilesResponse]
-	extractBackupFile  *connect.Client[v1.ExtractBackupFileRequest, v1.ExtractBackupFileResponse]
-	listBackupJobs     *connect.Client[v1.ListBackupJobsRequest, v1.ListBackupJobsResponse]
-	getBackupJob       *connect.Client[v1.GetBackupJobRequest, v1.GetBackupJobResponse]
-	watchBackupJob     *connect.Client[v1.WatchBackupJobRequest, v1.WatchBackupJobResponse]
-	cancelBackupJob    *connect.Client[v1.CancelBackupJobRequest, v1.CancelBackupJobResponse]
-	mapSnapshot        *connect.Client[v1.MapSnapshotRequest, v1.MapSnapshotResponse]
-	readSnapshot       *connect.Client[v1.ReadSnapshotRequest, v1.ReadSnapshotResponse]
-	mapRestore         *connect.Client[v1.MapRestoreRequest, v1.MapRestoreResponse]
-	readRestore        *connect.Client[v1.ReadRestoreRequest, v1.ReadRestoreResponse]
+	generateBackupKey     *connect.Client[v1.GenerateBackupKeyRequest, v1.GenerateBackupKeyResponse]
+	createBackupTarget    *connect.Client[v1.CreateBackupTargetRequest, v1.CreateBackupTargetResponse]
+	listBackupTargets     *connect.Client[v1.ListBackupTargetsRequest, v1.ListBackupTargetsResponse]
+	getBackupTarget       *connect.Client[v1.GetBackupTargetRequest, v1.GetBackupTargetResponse]
+	setBackupTarget       *connect.Client[v1.SetBackupTargetRequest, v1.SetBackupTargetResponse]
+	removeBackupTarget    *connect.Client[v1.RemoveBackupTargetRequest, v1.RemoveBackupTargetResponse]
+	runBackupPolicy       *connect.Client[v1.RunBackupPolicyRequest, v1.RunBackupPolicyResponse]
+	listUncoveredSubjects *connect.Client[v1.ListUncoveredSubjectsRequest, v1.ListUncoveredSubjectsResponse]
+	createBackup          *connect.Client[v1.CreateBackupRequest, v1.CreateBackupResponse]
+	listBackups           *connect.Client[v1.ListBackupsRequest, v1.ListBackupsResponse]
+	getBackup             *connect.Client[v1.GetBackupRequest, v1.GetBackupResponse]
+	removeBackup          *connect.Client[v1.RemoveBackupRequest, v1.RemoveBackupResponse]
+	restoreBackup         *connect.Client[v1.RestoreBackupRequest, v1.RestoreBackupResponse]
+	verifyBackups         *connect.Client[v1.VerifyBackupsRequest, v1.VerifyBackupsResponse]
+	pruneBackups          *connect.Client[v1.PruneBackupsRequest, v1.PruneBackupsResponse]
+	recoverBackups        *connect.Client[v1.RecoverBackupsRequest, v1.RecoverBackupsResponse]
+	listBackupFiles       *connect.Client[v1.ListBackupFilesRequest, v1.ListBackupFilesResponse]
+	extractBackupFile     *connect.Client[v1.ExtractBackupFileRequest, v1.ExtractBackupFileResponse]
+	listBackupJobs        *connect.Client[v1.ListBackupJobsRequest, v1.ListBackupJobsResponse]
+	getBackupJob          *connect.Client[v1.GetBackupJobRequest, v1.GetBackupJobResponse]
+	watchBackupJob        *connect.Client[v1.WatchBackupJobRequest, v1.WatchBackupJobResponse]
+	cancelBackupJob       *connect.Client[v1.CancelBackupJobRequest, v1.CancelBackupJobResponse]
+	mapSnapshot           *connect.Client[v1.MapSnapshotRequest, v1.MapSnapshotResponse]
+	readSnapshot          *connect.Client[v1.ReadSnapshotRequest, v1.ReadSnapshotResponse]
+	mapRestore            *connect.Client[v1.MapRestoreRequest, v1.MapRestoreResponse]
+	readRestore           *connect.Client[v1.ReadRestoreRequest, v1.ReadRestoreResponse]
 }
 
 // GenerateBackupKey calls argon.v1.BackupService.GenerateBackupKey.
@@ -471,54 +427,18 @@ func (c *backupServiceClient) RemoveBackupTarget(ctx context.Context, req *v1.Re
 	return nil, err
 }
 
-// CreateBackupPolicy calls argon.v1.BackupService.CreateBackupPolicy.
-func (c *backupServiceClient) CreateBackupPolicy(ctx context.Context, req *v1.CreateBackupPolicyRequest) (*v1.CreateBackupPolicyResponse, error) {
-	response, err := c.createBackupPolicy.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListBackupPolicies calls argon.v1.BackupService.ListBackupPolicies.
-func (c *backupServiceClient) ListBackupPolicies(ctx context.Context, req *v1.ListBackupPoliciesRequest) (*v1.ListBackupPoliciesResponse, error) {
-	response, err := c.listBackupPolicies.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetBackupPolicy calls argon.v1.BackupService.GetBackupPolicy.
-func (c *backupServiceClient) GetBackupPolicy(ctx context.Context, req *v1.GetBackupPolicyRequest) (*v1.GetBackupPolicyResponse, error) {
-	response, err := c.getBackupPolicy.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetBackupPolicy calls argon.v1.BackupService.SetBackupPolicy.
-func (c *backupServiceClient) SetBackupPolicy(ctx context.Context, req *v1.SetBackupPolicyRequest) (*v1.SetBackupPolicyResponse, error) {
-	response, err := c.setBackupPolicy.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// RemoveBackupPolicy calls argon.v1.BackupService.RemoveBackupPolicy.
-func (c *backupServiceClient) RemoveBackupPolicy(ctx context.Context, req *v1.RemoveBackupPolicyRequest) (*v1.RemoveBackupPolicyResponse, error) {
-	response, err := c.removeBackupPolicy.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // RunBackupPolicy calls argon.v1.BackupService.RunBackupPolicy.
 func (c *backupServiceClient) RunBackupPolicy(ctx context.Context, req *v1.RunBackupPolicyRequest) (*v1.RunBackupPolicyResponse, error) {
 	response, err := c.runBackupPolicy.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ListUncoveredSubjects calls argon.v1.BackupService.ListUncoveredSubjects.
+func (c *backupServiceClient) ListUncoveredSubjects(ctx context.Context, req *v1.ListUncoveredSubjectsRequest) (*v1.ListUncoveredSubjectsResponse, error) {
+	response, err := c.listUncoveredSubjects.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -692,14 +612,10 @@ type BackupServiceHandler interface {
 	SetBackupTarget(context.Context, *v1.SetBackupTargetRequest) (*v1.SetBackupTargetResponse, error)
 	// Removes a target and the cluster's copy of its key. The repository is left unchanged.
 	RemoveBackupTarget(context.Context, *v1.RemoveBackupTargetRequest) (*v1.RemoveBackupTargetResponse, error)
-	CreateBackupPolicy(context.Context, *v1.CreateBackupPolicyRequest) (*v1.CreateBackupPolicyResponse, error)
-	ListBackupPolicies(context.Context, *v1.ListBackupPoliciesRequest) (*v1.ListBackupPoliciesResponse, error)
-	GetBackupPolicy(context.Context, *v1.GetBackupPolicyRequest) (*v1.GetBackupPolicyResponse, error)
-	SetBackupPolicy(context.Context, *v1.SetBackupPolicyRequest) (*v1.SetBackupPolicyResponse, error)
-	// Removes a policy. Its backups are kept.
-	RemoveBackupPolicy(context.Context, *v1.RemoveBackupPolicyRequest) (*v1.RemoveBackupPolicyResponse, error)
 	// Starts a policy's backups now.
 	RunBackupPolicy(context.Context, *v1.RunBackupPolicyRequest) (*v1.RunBackupPolicyResponse, error)
+	// Lists the workloads and volumes that no active policy selects.
+	ListUncoveredSubjects(context.Context, *v1.ListUncoveredSubjectsRequest) (*v1.ListUncoveredSubjectsResponse, error)
 	// Starts a job that backs up one subject.
 	CreateBackup(context.Context, *v1.CreateBackupRequest) (*v1.CreateBackupResponse, error)
 	// Lists backups from the repositories, oldest first. A cluster admin who names no project gets the
@@ -785,40 +701,16 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(backupServiceMethods.ByName("RemoveBackupTarget")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceCreateBackupPolicyHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceCreateBackupPolicyProcedure,
-		svc.CreateBackupPolicy,
-		connect.WithSchema(backupServiceMethods.ByName("CreateBackupPolicy")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceListBackupPoliciesHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceListBackupPoliciesProcedure,
-		svc.ListBackupPolicies,
-		connect.WithSchema(backupServiceMethods.ByName("ListBackupPolicies")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceGetBackupPolicyHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceGetBackupPolicyProcedure,
-		svc.GetBackupPolicy,
-		connect.WithSchema(backupServiceMethods.ByName("GetBackupPolicy")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceSetBackupPolicyHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceSetBackupPolicyProcedure,
-		svc.SetBackupPolicy,
-		connect.WithSchema(backupServiceMethods.ByName("SetBackupPolicy")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceRemoveBackupPolicyHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceRemoveBackupPolicyProcedure,
-		svc.RemoveBackupPolicy,
-		connect.WithSchema(backupServiceMethods.ByName("RemoveBackupPolicy")),
-		connect.WithHandlerOptions(opts...),
-	)
 	backupServiceRunBackupPolicyHandler := connect.NewUnaryHandlerSimple(
 		BackupServiceRunBackupPolicyProcedure,
 		svc.RunBackupPolicy,
 		connect.WithSchema(backupServiceMethods.ByName("RunBackupPolicy")),
+		connect.WithHandlerOptions(opts...),
+	)
+	backupServiceListUncoveredSubjectsHandler := connect.NewUnaryHandlerSimple(
+		BackupServiceListUncoveredSubjectsProcedure,
+		svc.ListUncoveredSubjects,
+		connect.WithSchema(backupServiceMethods.ByName("ListUncoveredSubjects")),
 		connect.WithHandlerOptions(opts...),
 	)
 	backupServiceCreateBackupHandler := connect.NewUnaryHandlerSimple(
@@ -943,18 +835,10 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 			backupServiceSetBackupTargetHandler.ServeHTTP(w, r)
 		case BackupServiceRemoveBackupTargetProcedure:
 			backupServiceRemoveBackupTargetHandler.ServeHTTP(w, r)
-		case BackupServiceCreateBackupPolicyProcedure:
-			backupServiceCreateBackupPolicyHandler.ServeHTTP(w, r)
-		case BackupServiceListBackupPoliciesProcedure:
-			backupServiceListBackupPoliciesHandler.ServeHTTP(w, r)
-		case BackupServiceGetBackupPolicyProcedure:
-			backupServiceGetBackupPolicyHandler.ServeHTTP(w, r)
-		case BackupServiceSetBackupPolicyProcedure:
-			backupServiceSetBackupPolicyHandler.ServeHTTP(w, r)
-		case BackupServiceRemoveBackupPolicyProcedure:
-			backupServiceRemoveBackupPolicyHandler.ServeHTTP(w, r)
 		case BackupServiceRunBackupPolicyProcedure:
 			backupServiceRunBackupPolicyHandler.ServeHTTP(w, r)
+		case BackupServiceListUncoveredSubjectsProcedure:
+			backupServiceListUncoveredSubjectsHandler.ServeHTTP(w, r)
 		case BackupServiceCreateBackupProcedure:
 			backupServiceCreateBackupHandler.ServeHTTP(w, r)
 		case BackupServiceListBackupsProcedure:
@@ -1024,28 +908,12 @@ func (UnimplementedBackupServiceHandler) RemoveBackupTarget(context.Context, *v1
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.RemoveBackupTarget is not implemented"))
 }
 
-func (UnimplementedBackupServiceHandler) CreateBackupPolicy(context.Context, *v1.CreateBackupPolicyRequest) (*v1.CreateBackupPolicyResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.CreateBackupPolicy is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) ListBackupPolicies(context.Context, *v1.ListBackupPoliciesRequest) (*v1.ListBackupPoliciesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ListBackupPolicies is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) GetBackupPolicy(context.Context, *v1.GetBackupPolicyRequest) (*v1.GetBackupPolicyResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.GetBackupPolicy is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) SetBackupPolicy(context.Context, *v1.SetBackupPolicyRequest) (*v1.SetBackupPolicyResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.SetBackupPolicy is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) RemoveBackupPolicy(context.Context, *v1.RemoveBackupPolicyRequest) (*v1.RemoveBackupPolicyResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.RemoveBackupPolicy is not implemented"))
-}
-
 func (UnimplementedBackupServiceHandler) RunBackupPolicy(context.Context, *v1.RunBackupPolicyRequest) (*v1.RunBackupPolicyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.RunBackupPolicy is not implemented"))
+}
+
+func (UnimplementedBackupServiceHandler) ListUncoveredSubjects(context.Context, *v1.ListUncoveredSubjectsRequest) (*v1.ListUncoveredSubjectsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ListUncoveredSubjects is not implemented"))
 }
 
 func (UnimplementedBackupServiceHandler) CreateBackup(context.Context, *v1.CreateBackupRequest) (*v1.CreateBackupResponse, error) {

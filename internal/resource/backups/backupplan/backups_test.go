@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -30,9 +31,9 @@ func meta(name string) *argonv1.Meta { return &argonv1.Meta{Id: name, Name: name
 // at returns a time on the first day of the tests.
 func at(hour int) time.Time { return time.Date(2026, 1, 1, hour, 0, 0, 0, time.UTC) }
 
-func putPolicy(st *catalog.State, spec *argonv1.BackupPolicySpec) *argonv1.BackupPolicy {
+func putPolicy(st *catalog.State, spec *argonv1.BackupPolicySpec) *catalogv1.BackupPolicy {
 	spec.Target, spec.Schedule = "t", "0 2 * * *"
-	p := &argonv1.BackupPolicy{Meta: meta("nightly"), Spec: spec, Scheduled: timestamppb.New(at(2))}
+	p := &catalogv1.BackupPolicy{Meta: meta("nightly"), Spec: spec, Scheduled: timestamppb.New(at(2))}
 	st.BackupPolicies.Put("nightly", p)
 	return p
 }

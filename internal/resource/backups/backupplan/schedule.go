@@ -10,11 +10,12 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -121,7 +122,7 @@ func Statuses(st *catalog.State) map[Purpose]Status {
 }
 
 // PolicyJobs returns a job for each subject that a policy covers. The jobs have no identity yet.
-func PolicyJobs(st *catalog.State, p *argonv1.BackupPolicy) (jobs []*argonv1.BackupJob) {
+func PolicyJobs(st *catalog.State, p *catalogv1.BackupPolicy) (jobs []*argonv1.BackupJob) {
 	for _, s := range Covered(st, p) {
 		jobs = append(jobs, &argonv1.BackupJob{
 			Type: record.JobBackup, Target: p.GetSpec().GetTarget(), Policy: p.GetMeta().GetName(), Subject: s,

@@ -9,12 +9,13 @@ import (
 	"strings"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/backup/retention"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -205,12 +206,12 @@ func InDrill(st *catalog.State, project string) bool {
 	return project != "" && st.ProjectByKey(project).GetMeta().GetLabels()[LabelDrill] != ""
 }
 
-func (c candidate) selectedBy(p *argonv1.BackupPolicy) bool {
+func (c candidate) selectedBy(p *catalogv1.BackupPolicy) bool {
 	return resource.HasLabels(c.labels, p.GetSpec().GetSelector()) && resource.MatchesAny(record.ProjectName(c.subject.GetProject()), p.GetSpec().GetProjects())
 }
 
 // Covered returns the subjects that a policy selects. The first is the cluster's configuration.
-func Covered(st *catalog.State, p *argonv1.BackupPolicy) []*argonv1.BackupSubject {
+func Covered(st *catalog.State, p *catalogv1.BackupPolicy) []*argonv1.BackupSubject {
 	list := []*argonv1.BackupSubject{{Kind: catalog.KindCluster}}
 	for _, c := range candidates(st) {
 		if c.selectedBy(p) {
@@ -224,7 +225,7 @@ func Covered(st *catalog.State, p *argonv1.BackupPolicy) []*argonv1.BackupSubjec
 func Uncovered(st *catalog.State) (list []*argonv1.BackupSubject) {
 	policies := slices.Collect(st.BackupPolicies.Values())
 	for _, c := range candidates(st) {
-		if !slices.ContainsFunc(policies, func(p *argonv1.BackupPolicy) bool { return !p.GetSpec().GetPaused() && c.selectedBy(p) }) {
+		if !slices.ContainsFunc(policies, func(p *catalogv1.BackupPolicy) bool { return !p.GetSpec().GetPaused() && c.selectedBy(p) }) {
 			list = append(list, c.subject)
 		}
 	}

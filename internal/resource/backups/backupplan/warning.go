@@ -9,6 +9,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -106,7 +107,7 @@ func superseded(st *catalog.State, statuses map[Purpose]Status, failed *argonv1.
 }
 
 // NextRun returns the time at which a policy runs next, or the zero time if it is paused.
-func NextRun(p *argonv1.BackupPolicy) time.Time {
+func NextRun(p *catalogv1.BackupPolicy) time.Time {
 	if p.GetSpec().GetPaused() {
 		return time.Time{}
 	}
@@ -114,7 +115,7 @@ func NextRun(p *argonv1.BackupPolicy) time.Time {
 }
 
 // overdue reports whether a policy's run that was due at the given time should have finished. p may be nil.
-func overdue(p *argonv1.BackupPolicy, due, now time.Time) bool {
+func overdue(p *catalogv1.BackupPolicy, due, now time.Time) bool {
 	interval := Next(p.GetSpec().GetSchedule(), p.GetSpec().GetTimeZone(), due).Sub(due)
 	return p != nil && now.Sub(due) > min(max(interval, minGrace), maxGrace)
 }

@@ -3,16 +3,20 @@ import { useEffect, useState } from "preact/hooks";
 import { call } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { can, identity, refreshIdentity, userName } from "@/api/session";
-import { type Credential, CredentialType } from "@/gen/argon/v1/access_pb";
+import { type Credential, CredentialType, type RoleBinding } from "@/gen/argon/v1/access_pb";
 import { type BeginTotpResponse } from "@/gen/argon/v1/auth_service_pb";
+import { AccessRole } from "@/gen/argon/v1/permission_pb";
 import { action, type Field, on, removal } from "@/lib/action";
+import { enumName } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
-import { bindingName } from "@/pages/access/users";
 import { col } from "@/ui/columns";
 import { Copyable, Facts, Tags } from "@/ui/display";
 import { Card, Page, Tabs } from "@/ui/layout";
 import { List } from "@/ui/table";
 import { toastError } from "@/ui/toast";
+
+export const bindingName = (b: RoleBinding) =>
+  `${enumName(AccessRole, b.role)} of ${b.cluster ? "the cluster" : b.project}`;
 
 const currentPassword = (user: string): Field => ({
   label: "Current password",

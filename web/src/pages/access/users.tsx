@@ -2,20 +2,18 @@ import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { userName } from "@/api/session";
 import { live, names } from "@/api/store";
-import { type RoleBinding, type UserSpec } from "@/gen/argon/v1/access_pb";
-import { type GroupView, type RoleView, type UserView } from "@/gen/argon/v1/access_service_pb";
+import { type Group, type UserSpec } from "@/gen/argon/v1/access_pb";
+import { type RoleView, type UserView } from "@/gen/argon/v1/access_service_pb";
 import { AccessRole } from "@/gen/argon/v1/permission_pb";
-import { action, type Actions, creation, type Field, nameField, on, removal, type Values } from "@/lib/action";
+import { action, type Actions, type Field, on, removal, type Values } from "@/lib/action";
 import { count, enumName } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { lines, parseEnum } from "@/lib/parse";
+import { resourceKind } from "@/lib/resource";
 import { currentProject } from "@/lib/router";
-import { disableTotp, setPassword } from "@/pages/access/account";
+import { bindingName, disableTotp, setPassword } from "@/pages/access/account";
 import { col } from "@/ui/columns";
 import { List } from "@/ui/table";
-
-export const bindingName = (b: RoleBinding) =>
-  `${enumName(AccessRole, b.role)} of ${b.cluster ? "the cluster" : b.project}`;
 
 /** Returns a flag for each item that is in before but not in the list field after. */
 export const removalFlags = (flag: string, before: string[] = [], after: string) =>
@@ -63,7 +61,7 @@ function userActions({ user }: UserView, groups: string[]): Actions {
 
 export function Users() {
   const { data, error } = useQuery(rpc.access.listUsers, {});
-  const groups = useQuery(rpc.access.listGroups, {}).data?.groups.map((g) => g.group?.meta?.name ?? "") ?? [];
+  const groups = groupKind.useList().rows?.map((g) => g.meta?.name ?? "") ?? [];
   const add = action(rpc.access.createUser, {
     label: "Create user",
     fields: {
@@ -104,44 +102,32 @@ const oidcGroups: Field = {
   hint: "One on each line. Their members belong to this group.",
 };
 
-function groupActions({ group, members }: GroupView): Actions {
-  const name = group?.meta?.name ?? "";
-  const subject = pinned("group", group!.meta!);
-  const mapped = group?.spec?.oidcGroups;
-  return [
-    action(rpc.access.setGroup, {
-      ...on(subject, "Edit", "group set"),
-      edit: true,
-      fields: { oidc: { ...oidcGroups, value: mapped } },
-      command: (v) => ["group", "set", name, ...removalFlags("--remove-oidc-group", mapped, v.oidc)],
-      request: (v) => ({ name, spec: { oidcGroups: lines(v.oidc) }, updateMask: { paths: ["oidc_groups"] } }),
-    }),
-    action(
-      rpc.access.removeGroup,
-      removal(subject, "group", `The group's roles are revoked from ${count(members.length, "member")}.`),
-    ),
-  ];
-}
+const groupKind = resourceKind("group", {
+  command: "group",
+  fields: (spec) => ({ oidc_groups: { ...oidcGroups, value: spec?.oidcGroups } }),
+  spec: (v) => ({ oidcGroups: lines(v.oidc_groups) }),
+});
+
+const groupActions = (group: Group): Actions => [
+  groupKind.edit(group, (v) => removalFlags("--remove-oidc-group", group.spec?.oidcGroups, v.oidc_groups)),
+  groupKind.remove(group, `The group's roles are revoked from ${count(group.status?.members.length ?? 0, "member")}.`),
+];
 
 export function Groups() {
-  const { data, error } = useQuery(rpc.access.listGroups, {});
-  const add = action(rpc.access.createGroup, {
-    ...creation("group"),
-    fields: { name: nameField, oidc: oidcGroups },
-    request: (v) => ({ name: v.name, spec: { oidcGroups: lines(v.oidc) } }),
-  });
+  const { rows, error } = groupKind.useList();
+  const add = groupKind.create("Create group");
   return (
-    <List<GroupView>
+    <List<Group>
       label="groups"
-      rows={data?.groups}
+      rows={rows}
       error={error}
       actions={[add]}
       menu={groupActions}
       columns={[
-        col.text("Name", (g) => g.group?.meta?.name),
-        col.tags("Members", (g) => g.members),
-        col.tags("Identity provider groups", (g) => g.group?.spec?.oidcGroups),
-        col.tags("Roles", (g) => g.group?.spec?.roles.map(bindingName)),
+        col.text("Name", (g) => g.meta?.name),
+        col.tags("Members", (g) => g.status?.members),
+        col.tags("Identity provider groups", (g) => g.spec?.oidcGroups),
+        col.tags("Roles", (g) => g.spec?.roles.map(bindingName)),
       ]}
     />
   );

@@ -147,11 +147,7 @@ const removeProject = ({ name, project, storage }: ComposeProject): Action => ({
   async run({ volumes }, { acceptedLosses, onProgress }) {
     const selector = { [projectLabel]: name };
     const scope = { delete: true, keepData: !volumes };
-    const { removals, warnings } = await call(
-      rpc.apply.planApply,
-      { ...scope, pruneSelector: selector },
-      { project },
-    );
+    const { removals, warnings } = await call(rpc.apply.planApply, { ...scope, pruneSelector: selector }, { project });
     for (const { resource, revision } of removals) {
       const { kind, name } = resource!;
       onProgress(`${kind} ${name}`);

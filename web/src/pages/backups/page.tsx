@@ -141,7 +141,7 @@ export function BackupsPage() {
         tabs={{
           Backups: <Backups />,
           Jobs: <Jobs />,
-          Policies: can(rpc.backup.listBackupPolicies) && <Policies />,
+          Policies: can(rpc.backup.listUncoveredSubjects) && <Policies />,
           Targets: <Targets />,
           Recovery: isClusterAdmin() && (
             <Card title="Disaster recovery">

@@ -1,12 +1,17 @@
 import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { live, names } from "@/api/store";
-import { type BackupPolicySpec, type BackupSubject } from "@/gen/argon/v1/backup_pb";
-import { type BackupCoverage, type BackupPolicyView } from "@/gen/argon/v1/backup_service_pb";
-import { action, type Actions, type Field, nameField, on, removal, type Values } from "@/lib/action";
+import {
+  type BackupCoverage,
+  type BackupPolicy,
+  type BackupPolicySpec,
+  type BackupSubject,
+} from "@/gen/argon/v1/backup_pb";
+import { action, type Actions, type Field, on, type Values } from "@/lib/action";
 import { pairs } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { lines, parseLabels, parseSize } from "@/lib/parse";
+import { resourceKind } from "@/lib/resource";
 import { href, navigate } from "@/lib/router";
 import { backUp } from "@/pages/backups/actions";
 import { bandwidthField, projectColumn, subjectName, targetField } from "@/pages/backups/common";
@@ -86,71 +91,55 @@ const Coverage = ({ rows }: { rows?: BackupCoverage[] }) => (
   />
 );
 
-function policyActions({ policy }: BackupPolicyView): Actions {
-  const { name, revision } = policy!.meta!;
-  const subject = pinned("backup-policy", policy!.meta!);
+const policies = resourceKind("backupPolicy", { command: "backup policy", fields: policyFields, spec: parseSpec });
+
+function policyActions(policy: BackupPolicy): Actions {
+  const subject = pinned("backup-policy", policy.meta!);
   return [
-    action(rpc.backup.getBackupPolicy, {
-      ...on(subject, "Show coverage", "backup policy show"),
-      immediate: true,
-      done: (r) => <Coverage rows={r.policy?.subjects} />,
-    }),
+    policies.show(policy, "Show coverage", (p) => <Coverage rows={p.status?.subjects} />),
     action(rpc.backup.runBackupPolicy, {
       ...on(subject, "Run now", "backup policy run"),
       done: () => navigate(href("/backups/jobs")),
     }),
-    action(rpc.backup.setBackupPolicy, {
-      ...on(subject, "Edit", "backup policy set"),
-      edit: true,
-      fields: policyFields(policy?.spec),
-      request: (v, { changed }) => ({ name, revision, spec: parseSpec(v), updateMask: { paths: changed } }),
-    }),
-    action(
-      rpc.backup.removeBackupPolicy,
-      removal(subject, "backup policy", "The scheduled backups stop. Existing backups are kept."),
-    ),
+    policies.edit(policy),
+    policies.remove(policy, "The scheduled backups stop. Existing backups are kept."),
   ];
 }
 
 export function Policies() {
-  const { data, error } = useQuery(rpc.backup.listBackupPolicies, {}, { refreshMs: 10_000 });
-  const add = action(rpc.backup.createBackupPolicy, {
-    label: "Create policy",
-    fields: { name: nameField, ...policyFields() },
-    command: (v) => ["backup", "policy", "create", v.name || "NAME"],
-    request: (v) => ({ name: v.name, spec: parseSpec(v) }),
-  });
+  const { rows, error } = policies.useList(10_000);
+  const uncovered = useQuery(rpc.backup.listUncoveredSubjects, {}, { refreshMs: 10_000 });
   const retention = (spec?: BackupPolicySpec) =>
     periods.flatMap((p) => (spec?.keep?.[p] ? `${spec.keep[p]} ${p}` : [])).join(", ") || "all";
   return (
     <>
-      <List<BackupPolicyView>
+      <List<BackupPolicy>
         label="policies"
-        rows={data?.policies}
-        error={error}
-        actions={[add]}
+        rows={rows}
+        error={error ?? uncovered.error}
+        actions={[policies.create("Create policy")]}
         menu={policyActions}
         columns={[
-          col.text("Name", (p) => p.policy?.meta?.name),
+          col.text("Name", (p) => p.meta?.name),
           col.state((p) =>
-            p.policy?.spec?.paused ? "paused" : p.subjects.some((s) => s.problem) ? "failed" : "active",
+            p.spec?.paused ? "paused" : p.status?.subjects.some((s) => s.problem) ? "failed" : "active",
           ),
-          col.text("Target", (p) => p.policy?.spec?.target, 110),
-          col.text("Schedule", (p) => p.policy?.spec?.schedule, 110),
-          col.tags("Selector", (p) => pairs(p.policy?.spec?.selector ?? {})),
-          col.text("Keep", (p) => retention(p.policy?.spec)),
+          col.text("Target", (p) => p.spec?.target, 110),
+          col.text("Schedule", (p) => p.spec?.schedule, 110),
+          col.tags("Selector", (p) => pairs(p.spec?.selector ?? {})),
+          col.text("Keep", (p) => retention(p.spec)),
           col.text(
             "Backed up",
-            (p) => `${p.subjects.filter((s) => s.lastSuccess).length} of ${p.subjects.length}`,
+            (p) => `${p.status?.subjects.filter((s) => s.lastSuccess).length} of ${p.status?.subjects.length}`,
             105,
           ),
-          col.time("Next run", (p) => p.nextRun),
+          col.time("Next run", (p) => p.status?.nextRun),
         ]}
       />
       <Card title="Not covered by a policy">
         <Table<BackupSubject>
           label="uncovered workloads"
-          rows={data?.uncovered}
+          rows={uncovered.data?.subjects}
           rowKey={(s) => `${s.project}/${subjectName(s)}`}
           empty="Every workload and volume is covered."
           menu={(s) => [backUp(s.kind, s)]}

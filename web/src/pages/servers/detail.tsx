@@ -1,7 +1,7 @@
 import { useMemo } from "preact/hooks";
 import { stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
-import { can } from "@/api/session";
+import { can, seesCluster } from "@/api/session";
 import { type Live, live } from "@/api/store";
 import { Role } from "@/gen/argon/v1/server_pb";
 import { action, type Actions, labelEditor, on, removal } from "@/lib/action";
@@ -12,13 +12,18 @@ import { HostDevices } from "@/pages/servers/devices";
 import { ObjectEvents } from "@/pages/events";
 import { powerActions } from "@/pages/machines/actions";
 import { machineColumns } from "@/pages/machines/list";
-import { seesCluster, serverState } from "@/pages/servers/list";
 import { Disks } from "@/pages/storage/page";
 import { ServerCharts } from "@/ui/charts";
 import { Bullets, Facts, Notices, Tags } from "@/ui/display";
 import { Card, NotFound, Page, Tabs } from "@/ui/layout";
 import { Log, type LogSource } from "@/ui/log";
 import { List } from "@/ui/table";
+
+export function serverState({ view, record }: Live<"server">): string {
+  if (!view.alive) return "down";
+  if (!record.drain) return "up";
+  return view.draining.length ? "draining" : "drained";
+}
 
 const roleNames = (server: Live<"server">) => server.record.roles.map((role) => enumName(Role, role));
 

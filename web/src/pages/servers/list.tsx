@@ -1,5 +1,5 @@
 import { rpc } from "@/api/rpc";
-import { identity } from "@/api/session";
+import { seesCluster } from "@/api/session";
 import { type Live, live, names } from "@/api/store";
 import { Balance } from "@/gen/argon/v1/cluster_pb";
 import {
@@ -11,22 +11,14 @@ import { action } from "@/lib/action";
 import { bytes, compare, enumName } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { lines } from "@/lib/parse";
-import { serverActions } from "@/pages/servers/detail";
+import { serverActions, serverState } from "@/pages/servers/detail";
 import { col } from "@/ui/columns";
 import { Copyable, Facts, Failure, Notices, Time } from "@/ui/display";
 import { Form } from "@/ui/form";
 import { Card, Page, Tabs } from "@/ui/layout";
 import { type Column, List, Table } from "@/ui/table";
 
-/** Reports whether the user has a cluster role. Other users get no usage figures of servers. */
-export const seesCluster = () => Boolean(identity.value?.clusterRole);
 export const serversByZone = () => live.server.all.toSorted((a, b) => compare(a.record.zone, b.record.zone));
-
-export function serverState({ view, record }: Live<"server">): string {
-  if (!view.alive) return "down";
-  if (!record.drain) return "up";
-  return view.draining.length ? "draining" : "drained";
-}
 
 export function useServerColumns(): Column<Live<"server">>[] {
   const { data } = useQuery(rpc.metrics.listUsage, { serversOnly: true }, { refreshMs: 15_000 });

@@ -1,4 +1,5 @@
 import { rpc } from "@/api/rpc";
+import { seesCluster } from "@/api/session";
 import { type Live, live, names } from "@/api/store";
 import { type DiskView } from "@/gen/argon/v1/server_service_pb";
 import { StoreHealth } from "@/gen/argon/v1/store_pb";
@@ -18,7 +19,6 @@ import { enumName, exactSize } from "@/lib/format";
 import { lines, parseSize } from "@/lib/parse";
 import { backUp } from "@/pages/backups/actions";
 import { machineState } from "@/pages/machines/actions";
-import { seesCluster } from "@/pages/servers/list";
 import { Images } from "@/pages/storage/images";
 import { Registries } from "@/pages/storage/registries";
 import { Snapshots, Volumes } from "@/pages/storage/volumes";

@@ -1,0 +1,18 @@
+import { type ComponentChildren } from "preact";
+import { useLayoutEffect, useRef } from "preact/hooks";
+
+/** A modal dialog. Without onClose, the user cannot close it. */
+export function Dialog({ title, onClose, children }: { title: string; onClose?(): void; children: ComponentChildren }) {
+  const ref = useRef<HTMLDialogElement>(null);
+  useLayoutEffect(() => {
+    const dialog = ref.current;
+    dialog?.showModal();
+    return () => dialog?.close();
+  }, []);
+  return (
+    <dialog ref={ref} aria-label={title} onClose={onClose ?? (() => ref.current?.showModal())}>
+      <h2>{title}</h2>
+      {children}
+    </dialog>
+  );
+}
