@@ -262,7 +262,10 @@ func (j *job) snapshotGroup(ctx context.Context, volumeIDs []string) error {
 			}
 		}
 		ids, err = volumes.PlanSnapshots(st, txn, members, template)
-		return cmp.Or(err, j.edit(st, txn, nil))
+if err != nil {
+return err
+}
+return j.edit(st, txn, nil)
 	})
 	if err == nil {
 		_, err = volumes.AwaitSnapshots(ctx, j.Env, ids, template.GetName())

@@ -31,22 +31,25 @@ import (
 // cannot be created causes only a warning, because it must not hold up a recovery.
 func (r *restorer) restoreCluster(ctx context.Context) error {
 	d := r.definition
-	err := cmp.Or(
-		restoreEach(ctx, r, catalog.KindProject, d.GetProjects(), r.restoreProject),
-		restoreEach(ctx, r, catalog.KindNetwork, d.GetNetworks(), r.restoreNetwork),
-		restoreEach(ctx, r, "firewall rule", d.GetFirewallRules(), r.restoreRule),
-		restoreEach(ctx, r, catalog.KindProject, d.GetProjects(), r.shareNetworks),
-		restoreEach(ctx, r, catalog.KindGroup, d.GetGroups(), r.restoreGroup),
-		restoreEach(ctx, r, catalog.KindUser, d.GetUsers(), r.restoreUser),
-		restoreEach(ctx, r, catalog.KindSecret, d.GetSecrets(), r.restoreSecret),
-		restoreEach(ctx, r, catalog.KindNotifier, d.GetNotifiers(), r.restoreNotifier),
-		restoreEach(ctx, r, catalog.KindDevicePool, d.GetDevicePools(), r.restoreDevicePool),
-		restoreEach(ctx, r, catalog.KindBackupPolicy, d.GetPolicies(), r.restorePolicy),
-		r.restoreSettings(ctx),
-	)
-	if err != nil {
-		return err
-	}
+	// A step must not run after an earlier one has failed. For example, a group would lose its roles in a project that
+	// only the next attempt creates.
+	for _, step := range []func(context.Context) error{
+restoreEach(r, catalog.KindProject, d.GetProjects(), r.restoreProject),
+restoreEach(r, catalog.KindNetwork, d.GetNetworks(), r.restoreNetwork),
+restoreEach(r, "firewall rule", d.GetFirewallRules(), r.restoreRule),
+restoreEach(r, catalog.KindProject, d.GetProjects(), r.shareNetworks),
+restoreEach(r, catalog.KindGroup, d.GetGroups(), r.restoreGroup),
+restoreEach(r, catalog.KindUser, d.GetUsers(), r.restoreUser),
+restoreEach(r, catalog.KindSecret, d.GetSecrets(), r.restoreSecret),
+restoreEach(r, catalog.KindNotifier, d.GetNotifiers(), r.restoreNotifier),
+restoreEach(r, catalog.KindDevicePool, d.GetDevicePools(), r.restoreDevicePool),
+restoreEach(r, catalog.KindBackupPolicy, d.GetPolicies(), r.restorePolicy),
+r.restoreSettings,
+} {
+if err := step(ctx); err != nil {
+return err
+}
+}
 	return r.update(ctx, r.markRestored)
 }
 
@@ -67,12 +70,15 @@ func (r *restorer) restoreFloatingIPs(ctx context.Context) error {
 			return true, err
 		})
 	}
-	return restoreEach(ctx, r, "floating IP", r.definition.GetFloatingIps(), restore)
+	return restoreEach(r, "floating IP", r.definition.GetFloatingIps(), restore)(ctx)
 }
 
-// restoreEach calls restore for each record, in the record's project. It returns only transient errors.
-func restoreEach[R record.Named](ctx context.Context, r *restorer, kind string, records []R, restore func(context.Context, *catalog.State, R) error) error {
-	return eachWithState(ctx, r.Env, records, func(ctx context.Context, st *catalog.State, saved R) error {
+// restoreEach returns a step that calls restore for each record, in the record's project. The step returns
+// only transient errors.
+func restoreEach[R record.Named](
+r *restorer, kind string, records []R, restore func(context.Context, *catalog.State, R) error,
+) func(context.Context) error {
+one := func(ctx context.Context, st *catalog.State, saved R) error {
 		project := saved.GetMeta().GetProject()
 		var err error
 		switch {
@@ -87,9 +93,10 @@ func restoreEach[R record.Named](ctx context.Context, r *restorer, kind string, 
 		}
 		if reasonOf(err) != resource.ReasonExists && !errors.Is(err, catalog.ErrExists) {
 			r.notef("%s %s was not restored: %v", kind, record.QualifiedName(saved), err)
-		}
-		return nil
-	})
+}
+return nil
+}
+return func(ctx context.Context) error { return eachWithState(ctx, r.Env, records, one) }
 }
 
 // addProject creates a project without a default network.

@@ -1,10 +1,12 @@
 package backupjob
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/encoding/prototext"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -205,4 +207,37 @@ func TestRuleByAddressFollowsEveryInstance(t *testing.T) {
 	expect("10.1.0.2/31", "[new/web-2 new/web-3]")
 	p.definition.InstanceAddresses = nil // as in an older backup
 	expect("10.1.0.1/32", "[new/web-1]")
+}
+
+// failingOnce makes the first transaction time out.
+type failingOnce struct {
+	clientv3.KV
+	failed bool
+}
+
+func (kv *failingOnce) Txn(ctx context.Context) clientv3.Txn {
+	if kv.failed {
+		return kv.KV.Txn(ctx)
+	}
+	kv.failed = true
+	expired, cancel := context.WithTimeout(ctx, 0)
+	defer cancel()
+	return kv.KV.Txn(expired)
+}
+
+func TestGroupIsNotRestoredBeforeItsProject(t *testing.T) {
+	roles := []*argonv1.RoleBinding{{Role: argonv1.AccessRole_ACCESS_ROLE_EDITOR, Project: "shop"}}
+	r := &restorer{job: jobWith(t), definition: &catalogv1.BackupDefinition{
+		Projects: []*argonv1.Project{{Meta: &argonv1.Meta{Id: "P", Name: "shop"}}},
+		Groups:   []*catalogv1.Group{{Meta: &argonv1.Meta{Name: "staff"}, Spec: &argonv1.GroupSpec{Roles: roles}}},
+	}}
+	etcd := clientv3.NewCtxClient(t.Context())
+	etcd.KV = &failingOnce{KV: r.Store.Client().KV}
+	r.Store = catalog.NewStore(etcd)
+	if err := r.restoreCluster(t.Context()); !isTransient(err) {
+		t.Fatalf("got %v, want an outage", err)
+	}
+	if st, err := r.CurrentState(t.Context()); err != nil || st.Groups.Len() > 0 {
+		t.Errorf("the group was restored without its role (%v)", err)
+	}
 }

@@ -79,7 +79,13 @@ func (r *restorer) stage(ctx context.Context) error {
 			if catalog.Named(&st.Volumes, r.stagedName(saved)) != nil {
 				return nil
 			}
-			return cmp.Or(resource.CheckName(catalog.KindVolume, r.stagedName(saved)), r.planVolume(st, txn, saved), r.edit(st, txn, nil))
+if err := resource.CheckName(catalog.KindVolume, r.stagedName(saved)); err != nil {
+return err
+}
+if err := r.planVolume(st, txn, saved); err != nil {
+return err
+}
+return r.edit(st, txn, nil)
 		})
 		if err != nil {
 			return err

@@ -127,8 +127,10 @@ func (c copier) seed(attrsOnly bool) error {
 	if !needed {
 		return c.removeLock() // a crash may have left it behind
 	}
-	if empty, err := needsSeed(c.from); err != nil || (empty || attrsOnly) && !exists(c.to, completeDir) {
-		return cmp.Or(err, c.copyAttrs(".", "."))
+	if empty, err := needsSeed(c.from); err != nil {
+return err
+} else if (empty || attrsOnly) && !exists(c.to, completeDir) {
+		return c.copyAttrs(".", ".")
 	}
 	lock, err := c.to.OpenFile(lockFile, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {

@@ -57,7 +57,10 @@ func (s Service) changeAccount(ctx context.Context, name, currentPassword string
 		if u == nil || u.GetPasswordHash() != confirmed.GetPasswordHash() {
 			return resource.Errorf(resource.ReasonConflict, "user %s was changed concurrently: try again", confirmed.GetMeta().GetName())
 		}
-		if err := cmp.Or(checkMayDelegate(ctx, st), change(st, txn, u)); err != nil {
+if err := checkMayDelegate(ctx, st); err != nil {
+			return err
+		}
+if err := change(st, txn, u); err != nil {
 			return err
 		}
 		access.EndSessions(st, txn.Put(u), u, callerCredential(ctx, st).GetMeta().GetId())

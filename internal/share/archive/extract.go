@@ -147,8 +147,8 @@ func setAttributes(at string, h *tar.Header) error {
 			err = cmp.Or(err, os.NewSyscallError("setxattr", unix.Lsetxattr(at, unescapeXattr.Replace(name), []byte(value), 0)))
 		}
 	}
-	if h.Typeflag != tar.TypeSymlink {
-		err = cmp.Or(err, os.Chmod(at, h.FileInfo().Mode()))
+	if err == nil && h.Typeflag != tar.TypeSymlink {
+		err = os.Chmod(at, h.FileInfo().Mode())
 	}
 	modified, rangeErr := unix.TimeToTimespec(h.ModTime)
 	return cmp.Or(err, rangeErr, os.NewSyscallError("utimensat", unix.UtimesNanoAt(unix.AT_FDCWD, at, []unix.Timespec{modified, modified}, unix.AT_SYMLINK_NOFOLLOW)))
