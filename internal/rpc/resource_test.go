@@ -242,31 +242,32 @@ func TestDryRunOnFullCatalog(t *testing.T) {
 
 func TestReferencesDecideDeletion(t *testing.T) {
 	w := newTenants(t)
+	w.root.ok("CreateProject", `{"name": "old"}`)
 	const gpu = `{"kind": "device-pool", "name": "gpu"}`
-	w.root.create("device-pool", "gpu", `{"pciIds": ["10de:2204"], "projects": ["lab", "shop", "default"]}`)
+	w.root.create("device-pool", "gpu", `{"pciIds": ["10de:2204"], "projects": ["old", "shop", "default"]}`)
 	for _, project := range []string{"", "shop"} {
 		meta, spec := &argonv1.Meta{Name: "web", Project: project}, &argonv1.MachineSpec{DevicePools: []string{"gpu", "gpu"}}
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{Meta: meta, Spec: spec}))
 	}
 	w.root.fails("used by machines web, shop/web", "DeleteResource", gpu)
 	deletion := strings.Replace(manifest("{kind: device-pool, name: gpu}"), "{", `{"delete": true, `, 1)
-	if plan := w.root.in("lab").ok("PlanApply", "%s", deletion); !plan.has("another project uses it") {
+	if plan := w.root.in("old").ok("PlanApply", "%s", deletion); !plan.has("another project uses it") {
 		t.Errorf("plan: %s", plan)
 	}
 	w.addTargetRecord()
-	w.root.create("backup-policy", "p", `{"schedule": "@yearly", "projects": ["lab"]}`)
+	w.root.create("backup-policy", "p", `{"schedule": "@yearly", "projects": ["old"]}`)
 	w.root.fails("used by backup policy p", "RemoveBackupTarget", `{"name": "nas"}`)
-	w.root.create("group", "g", `{"roles": [{"role": 1, "project": "lab"}, {"role": 1, "cluster": true}]}`)
-	w.root.ok("RemoveProject", `{"name": "lab"}`)
-	if g := w.root.ok("GetResource", `{"kind": "group", "name": "g"}`); g.has(`"lab"`) || !g.has(`"cluster"`) {
+	w.root.create("group", "g", `{"roles": [{"role": 1, "project": "old"}, {"role": 1, "cluster": true}]}`)
+	w.root.ok("RemoveProject", `{"name": "old"}`)
+	if g := w.root.ok("GetResource", `{"kind": "group", "name": "g"}`); g.has(`"old"`) || !g.has(`"cluster"`) {
 		t.Errorf("after the removal of a project: %s", g)
 	}
 	// An empty list would select all projects.
 	pause := resourceField("backup-policy", `"name": "p"`, `{"paused": true}`)
-	if p := w.root.ok("UpdateResource", "{%s}", pause); !p.has(`"lab"`) {
+	if p := w.root.ok("UpdateResource", "{%s}", pause); !p.has(`"old"`) {
 		t.Errorf("after the removal of a project: %s", p)
 	}
-	if pool := w.root.ok("GetResource", gpu); pool.has(`"lab"`) || !pool.has(`"shop"`) || pool.get("generation") != "2" {
+	if pool := w.root.ok("GetResource", gpu); pool.has(`"old"`) || !pool.has(`"shop"`) || pool.get("generation") != "2" {
 		t.Errorf("after the removal of a project: %s", pool)
 	}
 }

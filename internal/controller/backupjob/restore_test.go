@@ -227,7 +227,7 @@ func (kv *failingOnce) Txn(ctx context.Context) clientv3.Txn {
 
 func TestGroupIsNotRestoredBeforeItsProject(t *testing.T) {
 	roles := []*argonv1.RoleBinding{{Role: argonv1.AccessRole_ACCESS_ROLE_EDITOR, Project: "shop"}}
-	r := &restorer{job: jobWith(t), definition: &catalogv1.BackupDefinition{
+	r := &restorer{restoreJob: &restoreJob{job: jobWith(t)}, definition: &catalogv1.BackupDefinition{
 		Projects: []*argonv1.Project{{Meta: &argonv1.Meta{Id: "P", Name: "shop"}}},
 		Groups:   []*catalogv1.Group{{Meta: &argonv1.Meta{Name: "staff"}, Spec: &argonv1.GroupSpec{Roles: roles}}},
 	}}

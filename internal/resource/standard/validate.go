@@ -21,19 +21,21 @@ func Validate(k Kind, r schema.Object) error {
 	}
 	err := protovalidate.Validate(schema.Spec(r), protovalidate.WithFailFast())
 	if invalid, ok := errors.AsType[*protovalidate.ValidationError](err); ok {
-		return errors.New(describeViolation(invalid.Violations[0]))
+		return errors.New(describeViolation(schema.Spec(r), invalid.Violations[0]))
 	} else if err != nil {
 		return err
 	}
 	return k.validate(r)
 }
 
-// describeViolation adds the schema's example to the message, because a pattern alone is hard to read.
-func describeViolation(v *protovalidate.Violation) string {
-	if v.FieldDescriptor == nil {
+// describeViolation adds the example of a top-level field to the message, because a pattern alone is hard to read.
+func describeViolation(spec proto.Message, v *protovalidate.Violation) string {
+	path := v.Proto.GetField().GetElements()
+	if len(path) != 1 || !path[0].HasFieldNumber() { // A oneof has no number.
 		return v.String()
 	}
-	rules := proto.GetExtension(v.FieldDescriptor.Options(), validate.E_Field).(*validate.FieldRules)
+	field := spec.ProtoReflect().Descriptor().Fields().ByTextName(path[0].GetFieldName())
+	rules := proto.GetExtension(field.Options(), validate.E_Field).(*validate.FieldRules)
 	if examples := cmp.Or(rules.GetRepeated().GetItems(), rules).GetString().GetExample(); len(examples) > 0 {
 		return fmt.Sprintf("%s (want a value such as %s)", v, examples[0])
 	}
