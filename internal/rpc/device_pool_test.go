@@ -13,22 +13,23 @@ func TestDevicePoolGrants(t *testing.T) {
 	editor.fails("not allowed in project shop", "CreateMachine", newMachine, "a", `, "cpuset": "1"`)
 	editor.fails("not allowed in project shop", "CreateMachine", newMachine, "a", `, "hugePageBytes": 2097152`)
 
-	const pool, device = `{"name": "gpu", "spec": {"pciIds": ["10de:2204"]}}`, `, "devicePools": ["gpu"]`
-	editor.fails("permission_denied", "CreateDevicePool", pool)
-	w.root.ok("CreateDevicePool", pool)
+	const spec, device = `{"pciIds": ["10de:2204"]}`, `, "devicePools": ["gpu"]`
+	gpu := func(spec string) string { return resourceField("device-pool", `"name": "gpu"`, spec) }
+	editor.fails("permission_denied", "CreateResource", "{%s}", gpu(spec))
+	w.root.create("device-pool", "gpu", spec)
 	editor.fails("has not granted", "CreateMachine", newMachine, "a", device)
-	if res := editor.ok("ListDevicePools", `{}`); res.has("gpu") {
+	if res := editor.ok("ListResources", `{"kind": "device-pool"}`); res.has("gpu") {
 		t.Errorf("the project sees a pool that it may not use: %s", res)
 	}
-	w.root.ok("SetDevicePool", `{"name": "gpu", "spec": {"projects": ["shop", "default"]}}`)
+	w.root.ok("UpdateResource", "{%s}", gpu(`{"projects": ["shop", "default"]}`))
 	editor.ok("CreateMachine", newMachine, "a", device)
-	if res := editor.ok("ListDevicePools", `{}`); !res.has("gpu") || res.has("default") {
+	if res := editor.ok("ListResources", `{"kind": "device-pool"}`); !res.has("gpu") || res.has("default") {
 		t.Errorf("got %s, want the pool without its grants", res)
 	}
-	w.root.ok("SetDevicePool", `{"name": "gpu", "updateMask": "projects"}`)
+	w.root.ok("UpdateResource", `{%s, "updateMask": "spec.projects"}`, gpu("{}"))
 	editor.ok("SetMachine", `{"name": "a", "spec": {"cpus": 2}}`)
 	editor.fails("has not granted", "SetMachine", `{"name": "a", "spec": {"devicePools": ["gpu", "gpu"]}}`)
-	w.root.fails("used by machine", "RemoveDevicePool", `{"name": "gpu"}`)
+	w.root.fails("used by machine", "DeleteResource", `{"kind": "device-pool", "name": "gpu"}`)
 }
 
 func TestInvalidSchedulingSettings(t *testing.T) {
@@ -48,11 +49,11 @@ func TestInvalidSchedulingSettings(t *testing.T) {
 	}
 	w.root.fails("only to virtual machines", "CreateApp", newApp, "a", `, "startOrder": 1`)
 	for want, spec := range map[string]string{
-		"either PCI IDs or USB IDs": ``,
-		"invalid device ID":         `"pciIds": ["gpu"]`,
-		"invalid location":          `"usbIds": ["0529:0001"], "locations": ["a/../x"]`,
-		"not_found":                 `"usbIds": ["0529:0001"], "projects": ["missing"]`,
+		"one of pci_ids, usb_ids": ``,
+		"pci_ids[0]":              `"pciIds": ["gpu"]`,
+		"invalid location":        `"usbIds": ["0529:0001"], "locations": ["a/../x"]`,
+		"not_found":               `"usbIds": ["0529:0001"], "projects": ["missing"]`,
 	} {
-		w.root.fails(want, "CreateDevicePool", `{"name": "p", "spec": {%s}}`, spec)
+		w.root.fails(want, "CreateResource", "{%s}", resourceField("device-pool", `"name": "p"`, "{"+spec+"}"))
 	}
 }

@@ -47,7 +47,7 @@ func toConnect(err *resource.Error) *connect.Error {
 	return coded
 }
 
-// fromConnect converts a Connect error, as returned by a stream or by another server, to an
+// fromConnect converts a Connect error, as returned by a stream or by another server, to a
 // resource.Error. It returns any other error, or nil, unchanged.
 func fromConnect(err error) error {
 	var coded *connect.Error

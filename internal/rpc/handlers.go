@@ -65,13 +65,15 @@ type backupHandler struct {
 }
 
 func (h backupHandler) ExtractBackupFile(
-	ctx context.Context, req *argonv1.ExtractBackupFileRequest, stream *connect.ServerStream[argonv1.ExtractBackupFileResponse],
+	ctx context.Context, req *argonv1.ExtractBackupFileRequest,
+	stream *connect.ServerStream[argonv1.ExtractBackupFileResponse],
 ) error {
 	return serverStream(ctx, req, stream, h.Service.ExtractBackupFile)
 }
 
 func (h backupHandler) WatchBackupJob(
-	ctx context.Context, req *argonv1.WatchBackupJobRequest, stream *connect.ServerStream[argonv1.WatchBackupJobResponse],
+	ctx context.Context, req *argonv1.WatchBackupJobRequest,
+	stream *connect.ServerStream[argonv1.WatchBackupJobResponse],
 ) error {
 	return serverStream(ctx, req, stream, h.Jobs.WatchBackupJob)
 }
@@ -99,7 +101,8 @@ func (h clusterHandler) BackupCluster(
 }
 
 func (h clusterHandler) GetSupportBundle(
-	ctx context.Context, req *argonv1.GetSupportBundleRequest, stream *connect.ServerStream[argonv1.GetSupportBundleResponse],
+	ctx context.Context, req *argonv1.GetSupportBundleRequest,
+	stream *connect.ServerStream[argonv1.GetSupportBundleResponse],
 ) error {
 	return serverStream(ctx, req, stream, h.Collector.GetSupportBundle)
 }
@@ -159,7 +162,8 @@ func (h machineHandler) Screenshot(
 }
 
 func (h machineHandler) QuiesceMachine(
-	ctx context.Context, req *argonv1.QuiesceMachineRequest, stream *connect.ServerStream[argonv1.QuiesceMachineResponse],
+	ctx context.Context, req *argonv1.QuiesceMachineRequest,
+	stream *connect.ServerStream[argonv1.QuiesceMachineResponse],
 ) error {
 	return serverStream(ctx, req, stream, h.Service.QuiesceMachine)
 }
@@ -177,7 +181,8 @@ func (h machineHandler) ExportMachine(
 }
 
 func (h machineHandler) CreateMachineFromUrl(
-	ctx context.Context, req *argonv1.CreateMachineFromUrlRequest, stream *connect.ServerStream[argonv1.CreateMachineFromUrlResponse],
+	ctx context.Context, req *argonv1.CreateMachineFromUrlRequest,
+	stream *connect.ServerStream[argonv1.CreateMachineFromUrlResponse],
 ) error {
 	return serverStream(ctx, req, stream, h.Service.CreateMachineFromUrl)
 }
@@ -194,7 +199,8 @@ func (h applyHandler) Apply(
 }
 
 func (h applyHandler) WatchDocuments(
-	ctx context.Context, req *argonv1.WatchDocumentsRequest, stream *connect.ServerStream[argonv1.WatchDocumentsResponse],
+	ctx context.Context, req *argonv1.WatchDocumentsRequest,
+	stream *connect.ServerStream[argonv1.WatchDocumentsResponse],
 ) error {
 	return serverStream(ctx, req, stream, h.Service.WatchDocuments)
 }
@@ -202,7 +208,8 @@ func (h applyHandler) WatchDocuments(
 type resourceHandler struct{ standard.Service }
 
 func (h resourceHandler) WatchResources(
-	ctx context.Context, req *argonv1.WatchResourcesRequest, stream *connect.ServerStream[argonv1.WatchResourcesResponse],
+	ctx context.Context, req *argonv1.WatchResourcesRequest,
+	stream *connect.ServerStream[argonv1.WatchResourcesResponse],
 ) error {
 	return serverStream(ctx, req, stream, h.Service.WatchResources)
 }
@@ -210,7 +217,8 @@ func (h resourceHandler) WatchResources(
 type secretHandler struct{ secrets.Service }
 
 func (h secretHandler) RotateSecretKey(
-	ctx context.Context, req *argonv1.RotateSecretKeyRequest, stream *connect.ServerStream[argonv1.RotateSecretKeyResponse],
+	ctx context.Context, req *argonv1.RotateSecretKeyRequest,
+	stream *connect.ServerStream[argonv1.RotateSecretKeyResponse],
 ) error {
 	return serverStream(ctx, req, stream, h.Service.RotateSecretKey)
 }

@@ -29,7 +29,7 @@ type Peers interface {
 	API(serverID string) (base *url.URL, transport http.RoundTripper, err error)
 }
 
-// ForwardTo returns an resource.Peers that forwards operations to other servers. The second argument is
+// ForwardTo returns a resource.Peers that forwards operations to other servers. The second argument is
 // the ID of the forwarding server.
 func ForwardTo(peers Peers, self string) resource.Peers { return peerClient{peers, self} }
 

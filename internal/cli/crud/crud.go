@@ -139,7 +139,7 @@ func (k Commands[R]) Set(
 				return err
 			}
 		} else if len(labels) == 0 {
-			old.GetMeta().Revision = 0 // A concurrent change of another field is no conflict.
+			old.GetMeta().Revision = 0 // A concurrent change of another field is not a conflict.
 		}
 		updated, warnings, err := client.Update(ctx, c, k.resource(old.GetMeta(), spec), paths...)
 		if err != nil {

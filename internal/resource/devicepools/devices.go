@@ -14,7 +14,9 @@ import (
 type Service struct{ Env *resource.Env }
 
 // ListHostDevices returns the devices that the servers last reported.
-func (s Service) ListHostDevices(ctx context.Context, req *argonv1.ListHostDevicesRequest) (*argonv1.ListHostDevicesResponse, error) {
+func (s Service) ListHostDevices(
+	ctx context.Context, req *argonv1.ListHostDevicesRequest,
+) (*argonv1.ListHostDevicesResponse, error) {
 	st, err := s.Env.CurrentState(ctx)
 	if err != nil {
 		return nil, err
@@ -23,7 +25,9 @@ func (s Service) ListHostDevices(ctx context.Context, req *argonv1.ListHostDevic
 	if err != nil {
 		return nil, err
 	}
-	servers, next, err := resource.Page(req, resource.ByNames(&st.Servers, ""), func(s *argonv1.Server) bool { return only == "" || s.GetMeta().GetId() == only })
+	servers, next, err := resource.Page(req, resource.ByNames(&st.Servers, ""), func(s *argonv1.Server) bool {
+		return only == "" || s.GetMeta().GetId() == only
+	})
 	if err != nil {
 		return nil, err
 	}

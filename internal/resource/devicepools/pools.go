@@ -20,7 +20,9 @@ import (
 
 // Kind returns the rules of device pools.
 func Kind() standard.Kind {
-	return standard.Rules[*catalogv1.DevicePool, *argonv1.DevicePool]{Validate: validate, Plan: plan, Show: show, Warn: warn}
+	return standard.Rules[*catalogv1.DevicePool, *argonv1.DevicePool]{
+		Validate: validate, Plan: plan, Show: show, Warn: warn,
+	}
 }
 
 var (

@@ -70,7 +70,8 @@ func (s Service) list(
 			}
 		}
 	}
-	page, next, err := resource.Page(req, resource.WithPrefix(visible, req.GetNamePrefix()), func(schema.Object) bool { return true })
+	matching := resource.WithPrefix(visible, req.GetNamePrefix())
+	page, next, err := resource.Page(req, matching, func(schema.Object) bool { return true })
 	res := &argonv1.ListResourcesResponse{NextPageToken: next}
 	for _, r := range page {
 		res.Resources = append(res.Resources, schema.Wrap(r))
@@ -88,7 +89,9 @@ func (s Service) WatchResources(
 		return err
 	}
 	defer end()
-	query := &argonv1.ListResourcesRequest{Kind: req.GetKind(), NamePrefix: req.GetNamePrefix(), Selector: req.GetSelector()}
+	query := &argonv1.ListResourcesRequest{
+		Kind: req.GetKind(), NamePrefix: req.GetNamePrefix(), Selector: req.GetSelector(),
+	}
 	list := func(st *catalog.State) (*argonv1.ListResourcesResponse, error) { return s.list(ctx, st, query) }
 	var sent []*argonv1.Resource
 	return resource.Watch(ctx, s.Env, list, func(now *argonv1.ListResourcesResponse) error {
