@@ -74,7 +74,7 @@ func (f referringField) appendValue(refs []Reference, v protoreflect.Value) []Re
 // referring memoizes referringFields, because every server indexes the references of each record that it receives.
 var referring sync.Map
 
-// referringFields returns the fields of a message type that lead to a reference. The type must not be recursive.
+// referringFields returns the fields of a message type that contain a reference. The type must not be recursive.
 func referringFields(d protoreflect.MessageDescriptor) (fields []referringField) {
 	if known, ok := referring.Load(d); ok {
 		return known.([]referringField)

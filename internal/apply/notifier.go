@@ -8,7 +8,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/resource/notifiers"
+	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 )
 
@@ -21,8 +21,8 @@ func (p *State) readNotifiers(ctx context.Context, c Service) error {
 	}
 	for n := range st.Notifiers.Values() {
 		// An unreadable secret counts as absent, so that a document can replace it.
-		value, _ := secrets.OpenInternal(ctx, c.Env.Secrets, st, notifiers.SecretName(n))
-		spec, err := notifiers.OpenSpec(ctx, c.Env, st, n)
+		value, _ := secrets.OpenInternal(ctx, c.Env.Secrets, st, sender.SecretName(n))
+		spec, err := sender.OpenSpec(ctx, c.Env, st, n)
 		if err != nil {
 			spec = proto.CloneOf(n.GetSpec())
 		}

@@ -129,7 +129,7 @@ func named[T schema.Object](kind string) descriptor[T] {
 		id:            func(r T) string { return r.GetMeta().GetId() },
 		nameOf:        func(r T) string { return r.GetMeta().GetName() },
 		prepare: func(r T) {
-			m := cmp.Or(r.GetMeta(), &argonv1.Meta{}) // A record without a Meta is rejected for its empty ID.
+			m := cmp.Or(r.GetMeta(), &argonv1.Meta{}) // A record without a Meta is rejected for its empty name.
 			if m.Id == "" {
 				m.Id = NewID()
 			}

@@ -120,14 +120,13 @@ func (t descriptor[T]) describe(r T) string {
 
 // check rejects a record whose ID or name would produce an invalid etcd key.
 func (t descriptor[T]) check(r T) error {
+	if t.nameOf != nil {
+		if name := t.nameOf(r); name == "" || strings.Contains(name, "/") {
+			return fmt.Errorf("catalog: invalid %s name %q", t.kind, name)
+		}
+	}
 	if id := t.id(r); id == "" || strings.Contains(id, "/") {
 		return fmt.Errorf("catalog: invalid %s ID %q", t.kind, id)
-	}
-	if t.nameOf == nil {
-		return nil
-	}
-	if name := t.nameOf(r); name == "" || strings.Contains(name, "/") {
-		return fmt.Errorf("catalog: invalid %s name %q", t.kind, name)
 	}
 	return nil
 }

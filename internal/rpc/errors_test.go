@@ -38,8 +38,8 @@ func TestErrorsHaveReasons(t *testing.T) {
 			t.Fatal(err)
 		}
 		ast.Inspect(file, func(n ast.Node) bool {
-			if s, ok := n.(*ast.SelectorExpr); ok && s.Sel.Name == "NewError" && types.ExprString(s.X) != "ops" {
-				t.Errorf("%s: an error without a reason: use ops.Errorf", set.Position(n.Pos()))
+			if s, ok := n.(*ast.SelectorExpr); ok && s.Sel.Name == "NewError" && types.ExprString(s.X) != "resource" {
+				t.Errorf("%s: an error without a reason: use resource.Errorf", set.Position(n.Pos()))
 			}
 			return true
 		})
@@ -87,7 +87,7 @@ func operationFiles(t *testing.T) []string {
 		t.Fatal("found no operation packages")
 	}
 	return slices.DeleteFunc(append(base, nouns...), func(f string) bool {
-		return strings.HasSuffix(f, "_test.go") || strings.Contains(f, "/opstest/")
+		return strings.HasSuffix(f, "_test.go") || strings.Contains(f, "/resourcetest/")
 	})
 }
 

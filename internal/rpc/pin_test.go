@@ -16,8 +16,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -152,13 +152,19 @@ func (a actor) pinsOf(method, request string) actor {
 func TestClusterWideObjectsArePinned(t *testing.T) {
 	w := newTenants(t)
 	const x = `{"name": "x"}`
-	for _, kind := range []string{"User", "Group", "Project"} {
+	for _, kind := range []string{"User", "Project"} {
 		w.root.ok("Create"+kind, x)
 		pinned := w.root.pinsOf("Get"+kind, x)
 		w.root.ok("Remove"+kind, x)
 		w.root.ok("Create"+kind, x)
 		pinned.fails("was replaced", "Remove"+kind, x)
 	}
+	const group = `{"kind": "group", "name": "x"}`
+	w.root.create("group", "x", "{}")
+	pinned := w.root.pinsOf("GetResource", group)
+	w.root.ok("DeleteResource", group)
+	w.root.create("group", "x", "{}")
+	pinned.fails("was replaced", "DeleteResource", group)
 	w.root.in("x").with(client.PinHeader, "project/x=old").fails("was replaced", "ListVolumes", "{}")
 
 	tenant := w.member("editor", authz.Editor, "shop").pinsOf("GetProject", x)

@@ -18,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/access"
 	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource/networks"
-	"github.com/argon-cluster/argon/internal/resource/notifiers"
+	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
 	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
@@ -183,8 +183,8 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.
 		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, access.TOTPSecretName(u)))
 	}
 	for _, n := range d.GetNotifiers() {
-		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, notifiers.SecretName(n)))
-		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, notifiers.URLSecretName(n)))
+		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, sender.SecretName(n)))
+		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, sender.URLSecretName(n)))
 	}
 	for _, s := range secrets {
 		if err := j.addSecret(ctx, d, s, 0, s.GetMeta().GetName()); err != nil {

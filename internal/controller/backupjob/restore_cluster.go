@@ -22,6 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/devicepools"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/notifiers"
+	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
 	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/standard"
@@ -34,22 +35,22 @@ func (r *restorer) restoreCluster(ctx context.Context) error {
 	// A step must not run after an earlier one has failed. For example, a group would lose its roles in a project that
 	// only the next attempt creates.
 	for _, step := range []func(context.Context) error{
-restoreEach(r, catalog.KindProject, d.GetProjects(), r.restoreProject),
-restoreEach(r, catalog.KindNetwork, d.GetNetworks(), r.restoreNetwork),
-restoreEach(r, "firewall rule", d.GetFirewallRules(), r.restoreRule),
-restoreEach(r, catalog.KindProject, d.GetProjects(), r.shareNetworks),
-restoreEach(r, catalog.KindGroup, d.GetGroups(), r.restoreGroup),
-restoreEach(r, catalog.KindUser, d.GetUsers(), r.restoreUser),
-restoreEach(r, catalog.KindSecret, d.GetSecrets(), r.restoreSecret),
-restoreEach(r, catalog.KindNotifier, d.GetNotifiers(), r.restoreNotifier),
-restoreEach(r, catalog.KindDevicePool, d.GetDevicePools(), r.restoreDevicePool),
-restoreEach(r, catalog.KindBackupPolicy, d.GetPolicies(), r.restorePolicy),
-r.restoreSettings,
-} {
-if err := step(ctx); err != nil {
-return err
-}
-}
+		restoreEach(r, catalog.KindProject, d.GetProjects(), r.restoreProject),
+		restoreEach(r, catalog.KindNetwork, d.GetNetworks(), r.restoreNetwork),
+		restoreEach(r, "firewall rule", d.GetFirewallRules(), r.restoreRule),
+		restoreEach(r, catalog.KindProject, d.GetProjects(), r.shareNetworks),
+		restoreEach(r, catalog.KindGroup, d.GetGroups(), r.restoreGroup),
+		restoreEach(r, catalog.KindUser, d.GetUsers(), r.restoreUser),
+		restoreEach(r, catalog.KindSecret, d.GetSecrets(), r.restoreSecret),
+		restoreEach(r, catalog.KindNotifier, d.GetNotifiers(), r.restoreNotifier),
+		restoreEach(r, catalog.KindDevicePool, d.GetDevicePools(), r.restoreDevicePool),
+		restoreEach(r, catalog.KindBackupPolicy, d.GetPolicies(), r.restorePolicy),
+		r.restoreSettings,
+	} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
 	return r.update(ctx, r.markRestored)
 }
 
@@ -76,9 +77,9 @@ func (r *restorer) restoreFloatingIPs(ctx context.Context) error {
 // restoreEach returns a step that calls restore for each record, in the record's project. The step returns
 // only transient errors.
 func restoreEach[R record.Named](
-r *restorer, kind string, records []R, restore func(context.Context, *catalog.State, R) error,
+	r *restorer, kind string, records []R, restore func(context.Context, *catalog.State, R) error,
 ) func(context.Context) error {
-one := func(ctx context.Context, st *catalog.State, saved R) error {
+	one := func(ctx context.Context, st *catalog.State, saved R) error {
 		project := saved.GetMeta().GetProject()
 		var err error
 		switch {
@@ -93,10 +94,10 @@ one := func(ctx context.Context, st *catalog.State, saved R) error {
 		}
 		if reasonOf(err) != resource.ReasonExists && !errors.Is(err, catalog.ErrExists) {
 			r.notef("%s %s was not restored: %v", kind, record.QualifiedName(saved), err)
-}
-return nil
-}
-return func(ctx context.Context) error { return eachWithState(ctx, r.Env, records, one) }
+		}
+		return nil
+	}
+	return func(ctx context.Context) error { return eachWithState(ctx, r.Env, records, one) }
 }
 
 // addProject creates a project without a default network.
@@ -212,11 +213,11 @@ func (r *restorer) restoreSecret(ctx context.Context, st *catalog.State, saved *
 
 func (r *restorer) restoreNotifier(ctx context.Context, _ *catalog.State, saved *argonv1.Notifier) error {
 	spec := proto.CloneOf(saved.GetSpec())
-	if url := r.internalSecret(notifiers.URLSecretName(saved)); url != "" {
+	if url := r.internalSecret(sender.URLSecretName(saved)); url != "" {
 		spec.WebhookUrl = url
 	}
 	_, err := notifiers.Service{Env: r.Env}.CreateNotifier(ctx, &argonv1.CreateNotifierRequest{
-		Name: saved.GetMeta().GetName(), Spec: spec, Secret: new(r.internalSecret(notifiers.SecretName(saved))),
+		Name: saved.GetMeta().GetName(), Spec: spec, Secret: new(r.internalSecret(sender.SecretName(saved))),
 	})
 	return err
 }

@@ -12,7 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
-	"github.com/argon-cluster/argon/internal/resource/notifiers"
+	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
 )
 
 // These limits bound the size of a message and of a notifier's record. Incidents are limited per
@@ -31,11 +31,11 @@ func (p problems) add(warnings []apiview.Warning) {
 			p.add(w.Parts)
 			continue
 		}
-		key, text := notifiers.Sanitize(w.Key, maxKeyBytes), w.GetText()
+		key, text := sender.Sanitize(w.Key, maxKeyBytes), w.GetText()
 		if earlier, ok := p[key]; ok {
 			text = earlier + "; " + text
 		}
-		p[key] = notifiers.Sanitize(text, notifiers.MaxTextBytes)
+		p[key] = sender.Sanitize(text, sender.MaxTextBytes)
 	}
 }
 

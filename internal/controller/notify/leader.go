@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
-	"github.com/argon-cluster/argon/internal/resource/notifiers"
+	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
 )
 
 const (
@@ -28,7 +28,7 @@ const (
 
 // Leader sends the notifications of a cluster. Only the cluster's leader runs it.
 type Leader struct {
-	Env    *resource.Env
+	Env      *resource.Env
 	Warnings func(context.Context, *resource.Env) []apiview.Warning
 }
 
@@ -96,7 +96,7 @@ func (l Leader) deliver(ctx context.Context, st *catalog.State, n *argonv1.Notif
 	if len(firing)+len(resolved) == 0 || now.Before(d.retryAt) {
 		return
 	}
-	switch err := panics.Catch(func() error { return notifiers.Send(ctx, l.Env, st, n, firing, resolved) }); {
+	switch err := panics.Catch(func() error { return sender.Send(ctx, l.Env, st, n, firing, resolved) }); {
 	case err == nil:
 		d.reported(firing, resolved)
 		d.lastSent, d.problem, d.failures, d.unsaved = timestamppb.New(now), "", 0, true

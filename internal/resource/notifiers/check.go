@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
 )
 
 const (
@@ -44,7 +45,7 @@ func checkWebhook(spec *argonv1.NotifierSpec, hasToken bool) error {
 	switch u, err := url.Parse(spec.GetWebhookUrl()); {
 	case err != nil || u.Hostname() == "" || u.Scheme != "http" && u.Scheme != "https":
 		return errors.New("invalid webhook URL (want https://HOST/PATH or http://HOST/PATH)")
-	case u.Path == RedactedPath:
+	case u.Path == sender.RedactedPath:
 		return errors.New("the webhook URL is redacted: specify the full URL")
 	case spec.GetSmtpUser() != "" || spec.GetFrom() != "" || len(spec.GetTo()) > 0 || spec.GetSmtpPlaintext():
 		return errors.New("a webhook cannot have a sender, recipients or SMTP settings")
@@ -65,8 +66,8 @@ func checkSMTP(spec *argonv1.NotifierSpec, hasPassword bool) error {
 		return errors.New("email requires a sender and at least one recipient")
 	case (spec.GetSmtpUser() != "") != hasPassword:
 		return errors.New("SMTP authentication requires both a user and a password")
-	case spec.GetSmtpPlaintext() && (hasPassword || spec.GetCaPem() != "" || port == ImplicitTLSPort):
-		return errors.New("plaintext SMTP cannot be combined with a password, a CA bundle or port " + ImplicitTLSPort)
+	case spec.GetSmtpPlaintext() && (hasPassword || spec.GetCaPem() != "" || port == sender.ImplicitTLSPort):
+		return errors.New("plaintext SMTP cannot be combined with a password, a CA bundle or port " + sender.ImplicitTLSPort)
 	}
 	for _, address := range append([]string{spec.GetFrom()}, spec.GetTo()...) {
 		if parsed, err := mail.ParseAddress(address); err != nil || parsed.Address != address {

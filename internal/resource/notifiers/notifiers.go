@@ -1,5 +1,4 @@
-// Package notifiers implements the operations on notifiers, and delivers their messages. Package
-// controller/notify decides what to send.
+// Package notifiers implements the operations on notifiers. Package sender delivers their messages.
 package notifiers
 
 import (
@@ -15,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 )
 
@@ -64,21 +64,21 @@ func (s Service) prepare(ctx context.Context, st *catalog.State, txn *catalog.Tx
 	case newSecret == nil:
 		return nil
 	case *newSecret == "":
-		secrets.DeleteInternal(st, txn, SecretName(n))
+		secrets.DeleteInternal(st, txn, sender.SecretName(n))
 		return nil
 	}
-	return secrets.PutInternal(ctx, s.Env.Secrets, st, txn, SecretName(n), []byte(*newSecret), s.Env.Now())
+	return secrets.PutInternal(ctx, s.Env.Secrets, st, txn, sender.SecretName(n), []byte(*newSecret), s.Env.Now())
 }
 
 // sealURL moves a notifier's webhook URL from its record to an internal secret.
 func (s Service) sealURL(ctx context.Context, st *catalog.State, txn *catalog.Txn, n *argonv1.Notifier) error {
 	full := n.GetSpec().GetWebhookUrl()
 	if full == "" {
-		secrets.DeleteInternal(st, txn, URLSecretName(n))
+		secrets.DeleteInternal(st, txn, sender.URLSecretName(n))
 		return nil
 	}
 	n.Spec = redacted(n).GetSpec()
-	return secrets.PutInternal(ctx, s.Env.Secrets, st, txn, URLSecretName(n), []byte(full), s.Env.Now())
+	return secrets.PutInternal(ctx, s.Env.Secrets, st, txn, sender.URLSecretName(n), []byte(full), s.Env.Now())
 }
 
 // ListNotifiers returns notifiers in name order.
@@ -122,14 +122,14 @@ func (s Service) SetNotifier(ctx context.Context, req *argonv1.SetNotifierReques
 			return err
 		}
 		if n.GetSpec().GetWebhookUrl() == redacted(old).GetSpec().GetWebhookUrl() { // The URL is unchanged.
-			stored, err := OpenSpec(ctx, s.Env, st, old)
+			stored, err := sender.OpenSpec(ctx, s.Env, st, old)
 			if err != nil {
 				return err
 			}
 			n.Spec.WebhookUrl = stored.GetWebhookUrl()
 		}
-		if req.Secret == nil && hasSecret(st, old) && Endpoint(n.GetSpec()) != Endpoint(old.GetSpec()) {
-			return resource.Invalidf("notifier %s: the stored secret is for %s: replace or remove the secret when you change the destination", req.GetName(), Endpoint(old.GetSpec()))
+		if req.Secret == nil && hasSecret(st, old) && sender.Endpoint(n.GetSpec()) != sender.Endpoint(old.GetSpec()) {
+			return resource.Invalidf("notifier %s: the stored secret is for %s: replace or remove the secret when you change the destination", req.GetName(), sender.Endpoint(old.GetSpec()))
 		}
 		if err := s.prepare(ctx, st, txn, n, req.Secret); err != nil {
 			return err
@@ -165,8 +165,8 @@ func (s Service) RemoveNotifier(ctx context.Context, req *argonv1.RemoveNotifier
 		if err != nil {
 			return err
 		}
-		secrets.DeleteInternal(st, txn, SecretName(n))
-		secrets.DeleteInternal(st, txn, URLSecretName(n))
+		secrets.DeleteInternal(st, txn, sender.SecretName(n))
+		secrets.DeleteInternal(st, txn, sender.URLSecretName(n))
 		txn.Delete(n)
 		return nil
 	})
@@ -186,7 +186,7 @@ func (s Service) TestNotifier(ctx context.Context, req *argonv1.TestNotifierRequ
 	if err != nil {
 		return nil, err
 	}
-	if err := Send(ctx, s.Env, st, n, nil, nil); err != nil {
+	if err := sender.Send(ctx, s.Env, st, n, nil, nil); err != nil {
 		return nil, resource.Errorf(resource.ReasonUnsuitable, "test notifier %s: %w", req.GetName(), err)
 	}
 	return &argonv1.TestNotifierResponse{}, nil
@@ -201,7 +201,7 @@ func find(st *catalog.State, req resource.RecordRequest) (*argonv1.Notifier, err
 }
 
 func hasSecret(st *catalog.State, n *argonv1.Notifier) bool {
-	return catalog.NamedIn(&st.Secrets, record.InternalProject, SecretName(n)) != nil
+	return catalog.NamedIn(&st.Secrets, record.InternalProject, sender.SecretName(n)) != nil
 }
 
 // redacted returns a copy of a notifier for a response. The URL of a webhook is often its only
@@ -209,7 +209,7 @@ func hasSecret(st *catalog.State, n *argonv1.Notifier) bool {
 func redacted(n *argonv1.Notifier) *argonv1.Notifier {
 	n = proto.CloneOf(n)
 	if n.GetSpec().GetWebhookUrl() != "" {
-		n.Spec.WebhookUrl = Endpoint(n.GetSpec()) + RedactedPath
+		n.Spec.WebhookUrl = sender.Endpoint(n.GetSpec()) + sender.RedactedPath
 	}
 	return n
 }

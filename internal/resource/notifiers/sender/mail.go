@@ -1,4 +1,4 @@
-package notifiers
+package sender
 
 import (
 	"bytes"

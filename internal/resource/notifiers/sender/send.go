@@ -1,4 +1,6 @@
-package notifiers
+// Package sender delivers a notifier's messages to a webhook or a mail server. Package controller/notify decides what
+// to send.
+package sender
 
 import (
 	"cmp"
