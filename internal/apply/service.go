@@ -140,10 +140,10 @@ func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile, scope 
 		return nil, nil, err
 	}
 	now.readPasswords(ctx, c, desired)
-if err := now.readSecretValues(ctx, c, desired); err != nil {
-return desired, now, err
-}
-return desired, now, now.readBackupAccess(ctx, c, desired)
+	if err := now.readSecretValues(ctx, c, desired); err != nil {
+		return desired, now, err
+	}
+	return desired, now, now.readBackupAccess(ctx, c, desired)
 }
 
 // PlanApply returns the steps and removals that would make the cluster match the files.

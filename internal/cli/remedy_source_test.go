@@ -16,20 +16,20 @@ import (
 // commandsAllowed lists the files outside the CLI whose strings are allowed to mention an argon
 // command. Those strings are not API errors or warnings.
 var commandsAllowed = map[string]string{
-	"agent/metrics/metrics.go":         "help text of a metric",
-	"cluster/etcd/session.go":          "printed by `argon server` when it exits",
-	"cluster/identity/directory.go":    "printed by `argon server` when it exits",
-	"cluster/recovery/recover.go":      "runs in the CLI's process",
-	"cluster/recovery/rejoin.go":       "runs in the CLI's process",
-	"cluster/secret/secret.go":         "input of a hash",
-	"resource/support/bundle.go": "README of the support bundle",
-	"daemon/start.go":                  "status line of the systemd unit",
-	"host/install/install.go":          "runs in the CLI's process",
-	"image/vmimport/incus.go":          "runs in the CLI's process",
-	"image/vmimport/ovf.go":            "runs in the CLI's process",
-	"network/hostnic/hostnic.go":       "owner mark of a link",
-	"share/hostmount/fstab.go":         "runs in the CLI's process",
-	"network/layout/encrypted.go":      "owner mark of a link",
+	"agent/metrics/metrics.go":      "help text of a metric",
+	"cluster/etcd/session.go":       "printed by `argon server` when it exits",
+	"cluster/identity/directory.go": "printed by `argon server` when it exits",
+	"cluster/recovery/recover.go":   "runs in the CLI's process",
+	"cluster/recovery/rejoin.go":    "runs in the CLI's process",
+	"cluster/secret/secret.go":      "input of a hash",
+	"resource/support/bundle.go":    "README of the support bundle",
+	"daemon/start.go":               "status line of the systemd unit",
+	"host/install/install.go":       "runs in the CLI's process",
+	"image/vmimport/incus.go":       "runs in the CLI's process",
+	"image/vmimport/ovf.go":         "runs in the CLI's process",
+	"network/hostnic/hostnic.go":    "owner mark of a link",
+	"share/hostmount/fstab.go":      "runs in the CLI's process",
+	"network/layout/encrypted.go":   "owner mark of a link",
 }
 
 // Errors and warnings in server code must not mention CLI commands, because the API has other

@@ -31,10 +31,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/history"
+	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
-	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
@@ -47,7 +47,7 @@ type fixture struct {
 	etcd  *catalogtest.Etcd
 	store *catalog.Store
 	view  *catalog.View
-	env *resource.Env
+	env   *resource.Env
 	local *fakeLocal
 
 	cluster     argonv1connect.ClusterServiceClient
@@ -69,7 +69,7 @@ type fixture struct {
 // it returns.
 type fakeLocal struct {
 	mu    sync.Mutex
-	env *resource.Env
+	env   *resource.Env
 	peers Peers
 	logs  string
 	// first is the server that Init returns.

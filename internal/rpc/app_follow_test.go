@@ -9,8 +9,8 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/host/logfile"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // loggingInstances fakes instances that log the name of their server.

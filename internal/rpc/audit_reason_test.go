@@ -3,8 +3,8 @@ package rpc
 import (
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestRevokedCredentialIsAuditedAsInvalid(t *testing.T) {

@@ -8,9 +8,9 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/image/seed"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
-	"github.com/argon-cluster/argon/internal/image/seed"
 )
 
 func TestCloudInit(t *testing.T) {

@@ -16,8 +16,8 @@ import (
 	"github.com/coder/websocket"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
 // fakeGuests has a single guest, for the running machine. Its display echoes its input.

@@ -11,9 +11,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/images"
-	"github.com/argon-cluster/argon/internal/image"
 )
 
 // If the catalog write that records an image times out, the write may still have succeeded, so the

@@ -15,9 +15,9 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/install"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/clusters"
-	"github.com/argon-cluster/argon/internal/host/install"
 )
 
 // This file serves the install script and binary, which a new server fetches with only a shell and

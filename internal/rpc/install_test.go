@@ -14,8 +14,8 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/resource/clusters"
 	"github.com/argon-cluster/argon/internal/host/install"
+	"github.com/argon-cluster/argon/internal/resource/clusters"
 )
 
 // fetch makes a GET request without a client certificate.

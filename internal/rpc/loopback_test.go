@@ -5,10 +5,10 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/auth/authz"
-	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/network/publish"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 func TestEditorOfDefaultProjectGetsNoLoopbackPort(t *testing.T) {

@@ -9,9 +9,9 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/controller/whatif"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
-	"github.com/argon-cluster/argon/internal/controller/whatif"
 )
 
 func TestSimulate(t *testing.T) {

@@ -17,9 +17,9 @@ import (
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/fileserver"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
 // This file provides the extra services that only the file server of a share gets.

@@ -10,9 +10,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/secrets"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 	"github.com/argon-cluster/argon/internal/image/seed"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
 // Seeds builds cloud-init seed images. It implements agent/machine.Seeds.

@@ -4,8 +4,8 @@ import (
 	"net/netip"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 	"github.com/argon-cluster/argon/internal/image/fetch"
+	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 )
 
 // ImportPolicy returns the destinations that image downloads and registry pulls may reach.

@@ -14,7 +14,6 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
-	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -27,6 +26,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/wireguard"
+	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 )
 
 // Reconciler manages this server's part of the machine networks. See agent/machine.Networks.

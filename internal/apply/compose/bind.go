@@ -18,8 +18,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/apply"
-	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/host/filetree"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
 )
 
 // This file translates bind mounts. An instance can run on any server, so it never sees a local path.

@@ -113,7 +113,9 @@ func (s *service) setResources() {
 }
 
 // wholeMiB rounds a size up. A negative size, which Docker treats as unlimited, yields 0.
-func wholeMiB(n types.UnitBytes) uint64 { return (uint64(max(0, n)) + resource.MiB - 1) / resource.MiB * resource.MiB }
+func wholeMiB(n types.UnitBytes) uint64 {
+	return (uint64(max(0, n)) + resource.MiB - 1) / resource.MiB * resource.MiB
+}
 
 // applyDefaultMemory gives a memory limit to the services that have none. Argon reserves the whole
 // limit, so a reservation only raises the default.

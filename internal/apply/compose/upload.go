@@ -161,10 +161,10 @@ func confine() error {
 func unpack(req *argonv1.ConvertComposeRequest) (Options, error) {
 	// Without a directory name, "-" yields an empty default project name, which the loader rejects.
 	o := Options{Dir: filepath.Join("/upload", cmp.Or(req.GetDirectory(), "-")), Name: req.GetName(), Environment: req.GetEnvironment(), Profiles: req.GetProfiles()}
-if err := os.MkdirAll(o.Dir, 0o700); err != nil {
+	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return o, err
 	}
-if err := os.Chdir(o.Dir); err != nil {
+	if err := os.Chdir(o.Dir); err != nil {
 		return o, err
 	}
 	for _, f := range req.GetFiles() {
@@ -172,10 +172,10 @@ if err := os.Chdir(o.Dir); err != nil {
 		if bytes.HasPrefix(f.GetContent(), []byte("#!")) { // Browsers do not report permissions.
 			mode = 0o700
 		}
-if err := os.MkdirAll(filepath.Dir(f.GetName()), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Dir(f.GetName()), 0o700); err != nil {
 			return o, err
 		}
-if err := os.WriteFile(f.GetName(), f.GetContent(), mode); err != nil {
+		if err := os.WriteFile(f.GetName(), f.GetContent(), mode); err != nil {
 			return o, err
 		}
 	}

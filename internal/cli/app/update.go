@@ -15,8 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/workload"
-	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/host/runopts"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // This file defines the flags of `argon app update` that remove list entries. It also contains the

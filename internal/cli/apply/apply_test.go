@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
 // readDocuments reads files as the CLI does, and parses them as the server does.

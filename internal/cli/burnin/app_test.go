@@ -7,8 +7,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
 func TestShareIsCheckedOnlyIfItsFileServerFits(t *testing.T) {

@@ -21,8 +21,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/resource/invariant"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/resource/invariant"
 )
 
 // NewCommand returns the "argon cluster burn-in" command.

@@ -3,10 +3,10 @@ package helper
 import (
 	"github.com/spf13/cobra"
 
+	"github.com/argon-cluster/argon/internal/apply/compose"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/apply/compose"
 )
 
 // NewComposeCommand returns the hidden command that a server runs for each uploaded Compose project.

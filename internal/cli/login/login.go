@@ -85,10 +85,10 @@ func (a *attempt) run(ctx context.Context) error {
 		return err
 	}
 	project := chooseProject(me.GetProjects(), a.sess.Project)
-if err := credentials.SaveLogin(dir); err != nil {
+	if err := credentials.SaveLogin(dir); err != nil {
 		return err
 	}
-if err := a.sess.SaveProject(project); err != nil {
+	if err := a.sess.SaveProject(project); err != nil {
 		return err
 	}
 	fmt.Fprintf(a.sess.Out, "logged in as %s until %s\n", me.GetUser().GetUser().GetMeta().GetName(), output.Time(me.GetCredential().GetExpires()))

@@ -330,10 +330,10 @@ func (r *Recovery) restoreCatalog(ctx context.Context, staged identity.Dir, c *a
 	if err := r.advanceGenerations(ctx, store); err != nil {
 		return err
 	}
-if err := r.failRestoreJobs(ctx, store); err != nil {
+	if err := r.failRestoreJobs(ctx, store); err != nil {
 		return err
 	}
-if err := r.keepRestoredShares(ctx, store); err != nil {
+	if err := r.keepRestoredShares(ctx, store); err != nil {
 		return err
 	}
 	if err := r.releaseUnfenced(ctx, store, own.GetMeta().GetId()); err != nil {

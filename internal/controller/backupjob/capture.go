@@ -14,12 +14,12 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
-	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -262,10 +262,10 @@ func (j *job) snapshotGroup(ctx context.Context, volumeIDs []string) error {
 			}
 		}
 		ids, err = volumes.PlanSnapshots(st, txn, members, template)
-if err != nil {
-return err
-}
-return j.edit(st, txn, nil)
+		if err != nil {
+			return err
+		}
+		return j.edit(st, txn, nil)
 	})
 	if err == nil {
 		_, err = volumes.AwaitSnapshots(ctx, j.Env, ids, template.GetName())

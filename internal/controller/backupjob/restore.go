@@ -302,10 +302,10 @@ func (r *restorer) applyPlan(ctx context.Context, change func(*argonv1.BackupJob
 	var p *plan
 	_, err := r.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		p = &plan{restorer: r, txn: txn}
-if err := p.build(st); err != nil {
-return err
-}
-return r.edit(st, txn, func(own *argonv1.BackupJob) {
+		if err := p.build(st); err != nil {
+			return err
+		}
+		return r.edit(st, txn, func(own *argonv1.BackupJob) {
 			for _, note := range p.notes { // A client may stop watching as soon as the entry is restored.
 				own.Warnings = append(own.Warnings, r.about(note))
 			}

@@ -40,10 +40,10 @@ func (r *restorer) createDependencies(ctx context.Context) error {
 	if err := eachWithState(ctx, r.Env, r.neededNetworks(), r.createNetwork); err != nil {
 		return err
 	}
-if err := eachWithState(ctx, r.Env, d.GetImages(), r.createImage); err != nil {
-return err
-}
-return eachWithState(ctx, r.Env, d.GetSecrets(), r.createSecret)
+	if err := eachWithState(ctx, r.Env, d.GetImages(), r.createImage); err != nil {
+		return err
+	}
+	return eachWithState(ctx, r.Env, d.GetSecrets(), r.createSecret)
 }
 
 // eachWithState calls create for each record, with a state that shows the results of the earlier calls.

@@ -15,10 +15,10 @@ import (
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
 	"github.com/argon-cluster/argon/internal/resource/backups"
+	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -79,13 +79,13 @@ func (r *restorer) stage(ctx context.Context) error {
 			if catalog.Named(&st.Volumes, r.stagedName(saved)) != nil {
 				return nil
 			}
-if err := resource.CheckName(catalog.KindVolume, r.stagedName(saved)); err != nil {
-return err
-}
-if err := r.planVolume(st, txn, saved); err != nil {
-return err
-}
-return r.edit(st, txn, nil)
+			if err := resource.CheckName(catalog.KindVolume, r.stagedName(saved)); err != nil {
+				return err
+			}
+			if err := r.planVolume(st, txn, saved); err != nil {
+				return err
+			}
+			return r.edit(st, txn, nil)
 		})
 		if err != nil {
 			return err

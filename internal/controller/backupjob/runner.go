@@ -28,7 +28,7 @@ var (
 
 // Runner executes the jobs that are assigned to this server.
 type Runner struct {
-	Env      *resource.Env
+	Env        *resource.Env
 	Freezer    *volumes.Freezer
 	CephAccess CephAccess
 }

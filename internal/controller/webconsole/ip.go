@@ -67,4 +67,3 @@ func RecordIP(ctx context.Context, store *catalog.Store, view *catalog.View, see
 	})
 	return err
 }
-

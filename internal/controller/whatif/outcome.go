@@ -5,8 +5,8 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/schedule/balance"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
 // Outcome summarizes the state of a simulated cluster.

@@ -128,8 +128,8 @@ func (c copier) seed(attrsOnly bool) error {
 		return c.removeLock() // a crash may have left it behind
 	}
 	if empty, err := needsSeed(c.from); err != nil {
-return err
-} else if (empty || attrsOnly) && !exists(c.to, completeDir) {
+		return err
+	} else if (empty || attrsOnly) && !exists(c.to, completeDir) {
 		return c.copyAttrs(".", ".")
 	}
 	lock, err := c.to.OpenFile(lockFile, os.O_RDWR|os.O_CREATE, 0o600)

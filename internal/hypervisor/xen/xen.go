@@ -83,10 +83,10 @@ func New(ctx context.Context, o Options) (_ *Hypervisor, err error) {
 	if h.info, err = xl.ReadInfo(ctx); err != nil {
 		return nil, err
 	}
-if err := prepareHost(ctx, h.info); err != nil {
+	if err := prepareHost(ctx, h.info); err != nil {
 		return nil, err
 	}
-if err := h.writeDeviceModel(); err != nil {
+	if err := h.writeDeviceModel(); err != nil {
 		return nil, err
 	}
 	if h.xen, err = hypercall.Open(); err != nil {

@@ -2,8 +2,8 @@ package apiview
 
 import (
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/catalog/quarantine"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // faultWarnings names the quarantined records, and the leader's loops that have failed.

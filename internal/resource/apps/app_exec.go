@@ -10,11 +10,11 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/machines"
-	"github.com/argon-cluster/argon/internal/auth/tenancy"
 )
 
 type execStream = resource.Stream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse]

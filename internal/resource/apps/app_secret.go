@@ -3,9 +3,9 @@ package apps
 import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/signals"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/machines"
-	"github.com/argon-cluster/argon/internal/host/signals"
 )
 
 // resolveAppSecrets validates the reload signal and points the app at the latest version of each

@@ -7,8 +7,8 @@ import (
 	"io/fs"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // This file supports building boot disks from app images that are stored in the cluster.

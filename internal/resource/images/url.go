@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/image/fetch"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // EnsureURL returns the metadata of the image that was imported from url. If there is no such image,

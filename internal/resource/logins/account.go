@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/auth/authn"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/access"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
@@ -57,10 +57,10 @@ func (s Service) changeAccount(ctx context.Context, name, currentPassword string
 		if u == nil || u.GetPasswordHash() != confirmed.GetPasswordHash() {
 			return resource.Errorf(resource.ReasonConflict, "user %s was changed concurrently: try again", confirmed.GetMeta().GetName())
 		}
-if err := checkMayDelegate(ctx, st); err != nil {
+		if err := checkMayDelegate(ctx, st); err != nil {
 			return err
 		}
-if err := change(st, txn, u); err != nil {
+		if err := change(st, txn, u); err != nil {
 			return err
 		}
 		access.EndSessions(st, txn.Put(u), u, callerCredential(ctx, st).GetMeta().GetId())

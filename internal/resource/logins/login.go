@@ -12,10 +12,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/access"
 	"github.com/argon-cluster/argon/internal/resource/clusters"
@@ -24,7 +24,7 @@ import (
 
 // Service implements the operations of AuthService. It is safe for concurrent use.
 type Service struct {
-	Env   *resource.Env
+	Env     *resource.Env
 	Hasher  *authn.Hasher
 	Limiter *authn.Limiter
 }

@@ -17,9 +17,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
-	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/volume"
 )
 

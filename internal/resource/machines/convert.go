@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/image/vmimport"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // ConvertMachineDefinition converts another product's machine definition to a spec.

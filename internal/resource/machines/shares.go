@@ -10,9 +10,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/image/seed"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
-	"github.com/argon-cluster/argon/internal/image/seed"
 )
 
 // maxShareMounts limits the number of share mounts of a workload.

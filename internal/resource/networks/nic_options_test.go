@@ -11,10 +11,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
-	"github.com/argon-cluster/argon/internal/auth/tenancy"
 )
 
 func fromText[M proto.Message](t *testing.T, m M, text string) M {

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/host/logfile"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // ReadLog streams a server's log, from local files or by forwarding the call.

@@ -20,7 +20,7 @@ import (
 
 // Service implements the operations on the servers of a cluster and their disks.
 type Service struct {
-	Env *resource.Env
+	Env   *resource.Env
 	Local resource.Local
 }
 

@@ -16,8 +16,8 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/machines"
-	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/share"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
 // A server's mount is held by an app with one instance on that server (docs/decisions/0090).

@@ -24,7 +24,9 @@ type Service struct {
 	Env *resource.Env
 }
 
-func subject(name string) resource.Object { return resource.Object{Kind: catalog.KindStore, Name: name} }
+func subject(name string) resource.Object {
+	return resource.Object{Kind: catalog.KindStore, Name: name}
+}
 
 // ListStores returns one page of stores.
 func (s Service) ListStores(ctx context.Context, req *argonv1.ListStoresRequest) (*argonv1.ListStoresResponse, error) {

@@ -2,8 +2,8 @@ package tasks
 
 import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // Readable reports whether a caller with the given rights may read a task (A2).

@@ -18,7 +18,7 @@ import (
 // attachedCall records a task that lasts as long as its call.
 type attachedCall struct {
 	recorder  *Recorder
-	env     *resource.Env
+	env       *resource.Env
 	interrupt func()
 	// aborted returns an error once the call's context is canceled.
 	aborted func() error

@@ -13,9 +13,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/panics"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // maxWriters is the number of tasks that one server records at a time for one project. Further
@@ -144,7 +144,7 @@ func attempt(ctx context.Context, env *resource.Env, write func(context.Context)
 // detachedCall creates tasks when the first response shows that the work has started.
 type detachedCall struct {
 	recorder *Recorder
-	env    *resource.Env
+	env      *resource.Env
 	draft    *argonv1.Task
 	once     sync.Once
 }

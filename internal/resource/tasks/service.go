@@ -16,7 +16,7 @@ import (
 
 // Service implements TaskService.
 type Service struct {
-	Env    *resource.Env
+	Env      *resource.Env
 	Recorder *Recorder
 }
 

@@ -13,9 +13,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
-	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
 // Demand returns a machine's requirements for the server on which it starts next. A machine that

@@ -102,10 +102,10 @@ func Serve(ctx context.Context, stdin io.Reader, stdout io.Writer) error {
 }
 
 func mount(ctx context.Context, m share.Mount) (*cephmount.Mount, error) {
-if err := unix.Mount("proc", "/proc", "proc", 0, ""); err != nil {
+	if err := unix.Mount("proc", "/proc", "proc", 0, ""); err != nil {
 		return nil, fmt.Errorf("prepare the mount namespace: %w", err)
 	}
-if err := unix.Mount("tmpfs", filepath.Dir(mountPoint), "tmpfs", 0, "mode=700"); err != nil {
+	if err := unix.Mount("tmpfs", filepath.Dir(mountPoint), "tmpfs", 0, "mode=700"); err != nil {
 		return nil, fmt.Errorf("prepare the mount namespace: %w", err)
 	}
 	if err := os.Mkdir(mountPoint, 0o700); err != nil {

@@ -210,13 +210,13 @@ func diskNumber(name string) int {
 
 func (d *Disks) write(list diskList) error {
 	text, err := json.MarshalIndent(list, "", "  ")
-if err != nil {
+	if err != nil {
 		return fmt.Errorf("write disk list: %w", err)
 	}
-if err := os.MkdirAll(d.dir, 0o700); err != nil {
+	if err := os.MkdirAll(d.dir, 0o700); err != nil {
 		return fmt.Errorf("write disk list: %w", err)
 	}
-if err := writeFileDurably(d.listPath(), text); err != nil {
+	if err := writeFileDurably(d.listPath(), text); err != nil {
 		return fmt.Errorf("write disk list: %w", err)
 	}
 	d.list = list
@@ -230,10 +230,10 @@ func writeFileDurably(path string, data []byte) error {
 	if err := renameio.WriteFile(path, data, 0o600, renameio.WithTempDir(dir)); err != nil {
 		return err
 	}
-if err := (layer.OS{}).SyncDir(dir); err != nil {
-return err
-}
-return layer.OS{}.SyncDir(filepath.Dir(dir))
+	if err := (layer.OS{}).SyncDir(dir); err != nil {
+		return err
+	}
+	return layer.OS{}.SyncDir(filepath.Dir(dir))
 }
 
 // Remove deletes a disk from the server's disk list. It then calls the given callback and releases

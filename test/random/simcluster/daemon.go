@@ -27,18 +27,18 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
-	"github.com/argon-cluster/argon/internal/controller/backupjob"
 	"github.com/argon-cluster/argon/internal/controller"
+	"github.com/argon-cluster/argon/internal/controller/backupjob"
 	"github.com/argon-cluster/argon/internal/controller/keyrotation"
-	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/backups"
-	"github.com/argon-cluster/argon/internal/resource/tasks"
-	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/backups"
+	"github.com/argon-cluster/argon/internal/resource/tasks"
 	"github.com/argon-cluster/argon/internal/rpc"
 	"github.com/argon-cluster/argon/internal/rpc/backend"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/share/hostmount"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/disks"
@@ -87,7 +87,7 @@ type daemon struct {
 }
 
 func (d *daemon) Env() *resource.Env { return d.parts }
-func (d *daemon) Peers() rpc.Peers  { return d.peers }
+func (d *daemon) Peers() rpc.Peers   { return d.peers }
 
 func (*daemon) Readdress(context.Context, string) error {
 	return resource.Invalidf("the addresses of a simulated server are fixed")

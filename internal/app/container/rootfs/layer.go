@@ -77,10 +77,10 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 	for t := tar.NewReader(c); ; {
 		h, err := t.Next()
 		if errors.Is(err, io.EOF) {
-if err := c.verify(want); err != nil {
-return err
-}
-return u.finishLayer()
+			if err := c.verify(want); err != nil {
+				return err
+			}
+			return u.finishLayer()
 		}
 		if err != nil {
 			return readError(err)

@@ -106,10 +106,10 @@ func (w layoutWriter) addImage(img v1.Image) (*v1.Descriptor, error) {
 			return nil, err
 		}
 	}
-if err := w.addBytes(blobName(manifest.Config.Digest), config); err != nil {
-return d, err
-}
-return d, w.addBytes(blobName(d.Digest), rawManifest)
+	if err := w.addBytes(blobName(manifest.Config.Digest), config); err != nil {
+		return d, err
+	}
+	return d, w.addBytes(blobName(d.Digest), rawManifest)
 }
 
 func (w layoutWriter) addLayer(img v1.Image, d v1.Descriptor) error {

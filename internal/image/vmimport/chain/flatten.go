@@ -21,10 +21,10 @@ import (
 // Flatten writes the disk to an empty file as a sparse raw disk. qemu-img runs in a sandbox.
 func (d *Disk) Flatten(ctx context.Context, to *os.File) error {
 	if d.vhd != nil {
-if err := d.writeVHD(ctx, to); err != nil {
-return err
-}
-return to.Truncate(d.vhd.size)
+		if err := d.writeVHD(ctx, to); err != nil {
+			return err
+		}
+		return to.Truncate(d.vhd.size)
 	}
 	c := &converter{box: sandbox.New(), paths: map[*File]string{}}
 	defer c.box.Close()

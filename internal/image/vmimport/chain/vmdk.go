@@ -120,10 +120,10 @@ func (c *converter) vmdkPath(d *Disk) (string, error) {
 	}
 	text := fmt.Appendf(nil, "%s\nversion=1\n%screateType=\"twoGbMaxExtentSparse\"\n", descriptorMagic, d.ids)
 	for i, p := range d.extents {
-if err := p.check(); err != nil {
+		if err := p.check(); err != nil {
 			return "", err
 		}
-if err := os.Symlink(c.paths[p.file], filepath.Join(dir, strconv.Itoa(i))); err != nil {
+		if err := os.Symlink(c.paths[p.file], filepath.Join(dir, strconv.Itoa(i))); err != nil {
 			return "", err
 		}
 		if p.flat() {
@@ -133,8 +133,8 @@ if err := os.Symlink(c.paths[p.file], filepath.Join(dir, strconv.Itoa(i))); err 
 		}
 	}
 	path := filepath.Join(dir, "disk.vmdk")
-if err := os.WriteFile(path, text, 0o600); err != nil {
-return path, err
-}
-return path, os.Chmod(path, 0o644) // override the umask
+	if err := os.WriteFile(path, text, 0o600); err != nil {
+		return path, err
+	}
+	return path, os.Chmod(path, 0o644) // override the umask
 }
