@@ -23,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/catalog/redact"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/access"
 	"github.com/argon-cluster/argon/internal/resource/standard"
@@ -30,7 +31,8 @@ import (
 
 // This file writes the audit log. Requests and error messages may contain secrets, so an audit
 // entry includes neither. It records only the name of the object that the request refers to, the
-// reason code of a failure, and the settings that decide who has access.
+// reason code of a failure, the settings that decide who has access, and the redacted result of a
+// standard method.
 
 // auditTimeout bounds how long a call waits for its audit entry to be written to the catalog. The
 // wait is limited because some calls must work while the catalog is unavailable.
@@ -132,7 +134,11 @@ func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID stri
 	describeRequest(e, c.request)
 	if spec := accessSettings(c.request); spec != nil && c.err == nil {
 		e.Audit.Details = describeSettings(spec, c.request)
-		e.Message = e.GetAudit().GetDetails() + ", " + e.GetMessage()
+	} else if res, ok := c.response.(interface{ GetResource() *argonv1.Resource }); ok && c.err == nil {
+		e.Audit.Details = describeResult(schema.Unwrap(res.GetResource()))
+	}
+	if details := e.GetAudit().GetDetails(); details != "" {
+		e.Message = details + ", " + e.GetMessage()
 	}
 	if reason != "" {
 		e.Severity, e.Message = argonv1.Severity_SEVERITY_WARNING, e.GetMessage()+"; "+record.FormatEnum(result)
@@ -170,20 +176,15 @@ func describeRequest(e *argonv1.Event, request any) {
 			e.Project = record.ProjectKey(b.GetProject())
 		}
 		e.Audit.Details = authz.Describe(b)
-		e.Message = e.GetAudit().GetDetails() + ", " + e.GetMessage()
 	}
 }
 
-// accessSettings returns the spec in a request that creates or changes a user, a group or a project,
+// accessSettings returns the spec in a request that creates or changes a user or a project,
 // and nil for other requests. These specs contain no secrets.
 func accessSettings(request any) proto.Message {
 	switch req := request.(type) {
 	case interface{ GetSpec() *argonv1.UserSpec }:
 		return req.GetSpec()
-	case interface{ GetResource() *argonv1.Resource }:
-		if group := req.GetResource().GetGroup(); group != nil {
-			return group.GetSpec()
-		}
 	case interface{ GetSpec() *argonv1.ProjectSpec }:
 		return req.GetSpec()
 	}
@@ -192,13 +193,26 @@ func accessSettings(request any) proto.Message {
 
 // describeSettings formats a spec as JSON. It names the updated fields, because JSON omits cleared ones.
 func describeSettings(spec proto.Message, request any) string {
-	var text bytes.Buffer
-	encoded, _ := protojson.Marshal(spec) // The operation has accepted the spec.
-	_ = json.Compact(&text, encoded)
+	text := compactJSON(spec)
 	if req, ok := request.(interface{ GetUpdateMask() *fieldmaskpb.FieldMask }); ok && len(req.GetUpdateMask().GetPaths()) > 0 {
-		return fmt.Sprintf("set %.200s from %.2000s", strings.Join(req.GetUpdateMask().GetPaths(), ","), &text)
+		return fmt.Sprintf("set %.200s from %.2000s", strings.Join(req.GetUpdateMask().GetPaths(), ","), text)
 	}
-	return fmt.Sprintf("set %.2000s", &text)
+	return fmt.Sprintf("set %.2000s", text)
+}
+
+// describeResult formats the settings that a standard method has written. The request would be misleading, because
+// its mask may exclude some of its fields.
+func describeResult(r schema.Object) string {
+	meta := &argonv1.Meta{DeletionProtection: r.GetMeta().GetDeletionProtection()}
+	settings := schema.Fill(schema.New(schema.KindOf(r)), meta, schema.Spec(r))
+	return fmt.Sprintf("now %.2000s", compactJSON(redact.Message(settings)))
+}
+
+func compactJSON(m proto.Message) string {
+	var text bytes.Buffer
+	encoded, _ := protojson.Marshal(m) // The operation has accepted the message.
+	_ = json.Compact(&text, encoded)
+	return text.String()
 }
 
 // audit records a call in the catalog and in the server's log. The log gets the entry even if the

@@ -116,7 +116,10 @@ func (a *API) callOnBehalf(ctx context.Context, request proto.Message, run func(
 		c.err = a.authorizeRequest(ctx, c.procedure, request)
 	}
 	if c.err == nil {
-		c.err = taskInterceptor{a}.unary(ctx, c.procedure, request, run)
+		c.err = taskInterceptor{a}.unary(ctx, c.procedure, request, func(ctx context.Context) (_ any, err error) {
+			c.response, err = run(ctx)
+			return c.response, err
+		})
 	}
 	a.audit(ctx, c)
 	return c.err

@@ -137,6 +137,7 @@ func (k kindTest) update() {
 	k.ok("UpdateResource", `{%s, "updateMask": "spec"}`, k.write(k.second, revision))
 	k.fails("was changed since", "UpdateResource", `{%s, "updateMask": "spec"}`, k.write(k.first, revision))
 	k.fails("was changed since", "DeleteResource", "{%s, %s}", k.named(), revision)
+	k.fails("or revision", "DeleteResource", `{%s, "revision": 999999}`, k.named())
 	k.fails("another ID", "UpdateResource", "{%s}", k.write("{}", `"id": "X"`))
 	k.fails("output only", "UpdateResource", "{%s}", k.write("{}", `"project": "shop"`))
 	for path, want := range map[string]string{"meta.id": "cannot write", "status": "cannot write", "spec.no": "no field"} {

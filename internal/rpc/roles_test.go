@@ -167,8 +167,10 @@ func (w *tenants) addRunningMachine(project string) {
 
 func TestAuditNamesPrivilegeChanges(t *testing.T) {
 	w := newTenants(t)
-	w.root.create("group", "wheel", `{"oidcGroups": ["staff"]}`)
-	if res := w.root.ok("ListEvents", `{"kind": "audit", "name": "wheel"}`); !res.has("staff") {
+	w.root.ok("Apply", "%s", manifest("{kind: group, name: wheel, spec: {oidcGroups: [staff]}}"))
+	unmasked := resourceField("group", `"name": "wheel"`, `{"description": "ignored"}`)
+	w.root.ok("UpdateResource", `{%s, "updateMask": "spec.oidcGroups"}`, unmasked)
+	if res := w.root.ok("ListEvents", `{"kind": "audit", "name": "wheel"}`); !res.has("staff") || res.has("ignored") {
 		t.Errorf("audit log: %s", res)
 	}
 	w.root.ok("CreateUser", `{"name": "eve", "password": "a long password", "spec": {"groups": ["wheel"]}}`)

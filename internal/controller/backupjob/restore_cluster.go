@@ -237,16 +237,27 @@ func (r *restorer) createResource(ctx context.Context, k standard.Kind, saved sc
 }
 
 // restorePolicy creates a paused policy, so that a half-recovered cluster makes no backups.
-func (r *restorer) restorePolicy(ctx context.Context, _ *catalog.State, saved *catalogv1.BackupPolicy) error {
+func (r *restorer) restorePolicy(ctx context.Context, st *catalog.State, saved *catalogv1.BackupPolicy) error {
 	name, spec := saved.GetMeta().GetName(), cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.BackupPolicySpec{})
 	if spec.Paused = true; name == r.backup.GetPolicy() { // The target may have another name here.
 		spec.Target = r.spec.GetTarget()
 	}
+	spec.Projects = existingProjects(st, spec.GetProjects())
 	err := r.createResource(ctx, backups.PolicyKind(), &catalogv1.BackupPolicy{Meta: saved.GetMeta(), Spec: spec})
 	if err == nil {
 		r.notef("backup policy %s is paused: check the settings of its target, and resume it once the recovery is complete", name)
 	}
 	return err
+}
+
+// existingProjects drops the removed projects from a policy's list, unless none would remain. An empty list would
+// select all projects.
+func existingProjects(st *catalog.State, names []string) []string {
+	removed := func(name string) bool { return st.ProjectByKey(record.ProjectKey(name)) == nil }
+	if existing := slices.DeleteFunc(slices.Clone(names), removed); len(existing) > 0 {
+		return existing
+	}
+	return names
 }
 
 // restoreSettings copies the settings that do not depend on the site to a cluster without workloads.

@@ -241,3 +241,14 @@ func TestGroupIsNotRestoredBeforeItsProject(t *testing.T) {
 		t.Errorf("the group was restored without its role (%v)", err)
 	}
 }
+
+func TestPolicyIsRestoredWithoutRemovedProjects(t *testing.T) {
+	r := &restorer{restoreJob: &restoreJob{job: jobWith(t, &argonv1.BackupTarget{Meta: &argonv1.Meta{Name: "nas"}})}}
+	for name, projects := range map[string][]string{"some": {"gone", "default"}, "none": {"gone"}} {
+		spec := &argonv1.BackupPolicySpec{Target: "nas", Schedule: "@daily", Projects: projects}
+		saved := &catalogv1.BackupPolicy{Meta: &argonv1.Meta{Name: name}, Spec: spec}
+		if err := r.restorePolicy(t.Context(), catalog.NewState(), saved); (err == nil) != (name == "some") {
+			t.Errorf("projects %v: got %v", projects, err)
+		}
+	}
+}

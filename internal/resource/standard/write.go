@@ -99,9 +99,9 @@ func (w Write) find(k Kind, meta *argonv1.Meta) (schema.Object, error) {
 	if r == nil {
 		return nil, resource.NotFound(k.name(), meta.GetName())
 	}
-	if id := meta.GetId(); id != "" && id != r.GetMeta().GetId() {
+	if id := meta.GetId(); id != "" && id != r.GetMeta().GetId() || meta.GetRevision() > w.State.Revision {
 		is := resource.Object{Kind: k.name(), Name: meta.GetName()}
-		return nil, resource.Errorf(resource.ReasonConflict, "%s has another ID: reload it and try again", is)
+		return nil, resource.Errorf(resource.ReasonConflict, "%s has another ID or revision: reload it and try again", is)
 	}
 	return r, resource.CheckRevision(k.name(), r.GetMeta(), meta)
 }
