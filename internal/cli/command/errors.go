@@ -99,7 +99,7 @@ func describeAPI(err *connect.Error) string {
 	case err.Code() == connect.CodeCanceled:
 		return "interrupted"
 	case err.Code() == connect.CodeUnimplemented:
-		return "the server does not support this command because it runs an older version (see `argon status`)"
+		return "the server does not support this command because it runs an older version, or this CLI is outdated (see `argon status`)"
 	case remote && err.Message() != "":
 		return err.Message() + describeRemedies(client.DetailOf(err).GetRemedies())
 	case !remote && CertificateError(err) != "":
