@@ -242,11 +242,18 @@ func testSlowWatcher(t *testing.T, s *socket) {
 	conn := s.send(get("/kv/big?watch"))
 	res, err := http.ReadResponse(bufio.NewReader(conn), nil) //nolint:bodyclose // ends with conn
 	must(t, err)
+	// Wait for an event after the snapshot. A watch that has yet to catch up gets the writes in one oversized response.
+	lines := bufio.NewReader(res.Body)
+	s.request("PUT", "/kv/big", "")
+	for range 2 {
+		_, err := lines.ReadString('\n')
+		must(t, err)
+	}
 	for range appetcd.MaxBacklogBytes>>20 + 8 {
 		s.request("PUT", "/kv/big", strings.Repeat("x", 1<<20))
 	}
 	s.request("DELETE", "/kv/big", "")
-	for lines := bufio.NewReader(res.Body); ; {
+	for {
 		line, err := lines.ReadString('\n')
 		must(t, err)
 		if strings.Contains(line, "unread responses") {
