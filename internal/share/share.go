@@ -100,12 +100,15 @@ func (m Mount) Source() string {
 // Options returns the NFS mount options; see nfs(5). The mount is hard, so I/O waits during a
 // failover instead of failing. The options include the server's address, so the kernel can mount
 // the share without the mount.nfs helper.
+//
+// The version is 4.1 because current kernels read with READ_PLUS over 4.2, and then get zeros instead
+// of data from Ganesha before 6.2. See https://github.com/nfs-ganesha/nfs-ganesha/issues/1188.
 func (m Mount) Options() string {
 	protocol := "tcp"
 	if m.Address.Is6() {
 		protocol = "tcp6"
 	}
-	return fmt.Sprintf("vers=4.2,hard,proto=%s,addr=%s", protocol, m.Address)
+	return fmt.Sprintf("vers=4.1,hard,proto=%s,addr=%s", protocol, m.Address)
 }
 
 // FstabFields returns the six fields of the mount's entry in fstab(5), with any extra options. BusyBox's

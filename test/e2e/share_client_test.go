@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"regexp"
 	"strconv"
+	"strings"
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -50,11 +51,15 @@ func (k *shareClient) eventually(command string) {
 }
 
 // mount mounts a share at /mnt/NAME. It retries, because a new grant takes effect asynchronously.
-func (k *shareClient) mount(v *argonv1.ShareView) {
+func (k *shareClient) mount(v *argonv1.ShareView, extra ...string) {
 	k.c.T.Helper()
 	m := share.Mount{Address: netip.MustParseAddr(v.GetAddresses()[0]), Path: "/mnt/" + v.GetMeta().GetName()}
-	k.eventually(fmt.Sprintf("mkdir -p %s && mount -t %s -o %s %s %[1]s", m.Path, share.FileSystemType, m.Options(), m.Source()))
+	options := strings.Join(append([]string{m.Options()}, extra...), ",")
+	k.eventually(fmt.Sprintf("mkdir -p %s && mount -t %s -o %s %s %[1]s", m.Path, share.FileSystemType, options, m.Source()))
 }
+
+// withFallocate is the mount option for the NFS version that supports fallocate(2).
+const withFallocate = "vers=4.2"
 
 // ledgerRun is one run of the program in test/guest/ledger.
 type ledgerRun struct {

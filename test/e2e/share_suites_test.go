@@ -48,7 +48,7 @@ func TestShareSuites(t *testing.T) {
 					a, b := newShareClient(c.For(t), s, "a"), newShareClient(c.For(t), s, "b")
 					for _, k := range []*shareClient{a, b} {
 						if !k.succeeds("mountpoint /mnt/home") {
-							k.mount(shareView(k.c, s, "home"))
+							k.mount(shareView(k.c, s, "home"), withFallocate)
 						}
 						k.must(fmt.Sprintf("mkdir -p /mnt/home/%d && cd /mnt/home/%[1]d", i))
 					}
