@@ -101,8 +101,7 @@ func (m Mount) Source() string {
 // failover instead of failing. The options include the server's address, so the kernel can mount
 // the share without the mount.nfs helper.
 //
-// The version is 4.1 because current kernels read with READ_PLUS over 4.2, and then get zeros instead
-// of data from Ganesha before 6.2. See https://github.com/nfs-ganesha/nfs-ganesha/issues/1188.
+// The version is 4.1 because a share can fail over to a server whose Ganesha does not offer 4.2.
 func (m Mount) Options() string {
 	protocol := "tcp"
 	if m.Address.Is6() {

@@ -51,15 +51,24 @@ func (k *shareClient) eventually(command string) {
 }
 
 // mount mounts a share at /mnt/NAME. It retries, because a new grant takes effect asynchronously.
-func (k *shareClient) mount(v *argonv1.ShareView, extra ...string) {
+func (k *shareClient) mount(v *argonv1.ShareView) {
 	k.c.T.Helper()
-	m := share.Mount{Address: netip.MustParseAddr(v.GetAddresses()[0]), Path: "/mnt/" + v.GetMeta().GetName()}
-	options := strings.Join(append([]string{m.Options()}, extra...), ",")
-	k.eventually(fmt.Sprintf("mkdir -p %s && mount -t %s -o %s %s %[1]s", m.Path, share.FileSystemType, options, m.Source()))
+	k.eventually(mountCommand(v, "/mnt/"+v.GetMeta().GetName()))
 }
 
-// withFallocate is the mount option for the NFS version that supports fallocate(2).
-const withFallocate = "vers=4.2"
+// mountNewest mounts a share with the newest version that the file server accepts, as mount.nfs does by default.
+func (k *shareClient) mountNewest(v *argonv1.ShareView, path string) {
+	k.c.T.Helper()
+	if !k.succeeds(mountCommand(v, path, "vers=4.2")) {
+		k.must(mountCommand(v, path))
+	}
+}
+
+func mountCommand(v *argonv1.ShareView, path string, extra ...string) string {
+	m := share.Mount{Address: netip.MustParseAddr(v.GetAddresses()[0])}
+	options := strings.Join(append([]string{m.Options()}, extra...), ",")
+	return fmt.Sprintf("mkdir -p %s && mount -t %s -o %s %s %[1]s", path, share.FileSystemType, options, m.Source())
+}
 
 // ledgerRun is one run of the program in test/guest/ledger.
 type ledgerRun struct {

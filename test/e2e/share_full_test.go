@@ -19,10 +19,12 @@ func TestFullShare(t *testing.T) {
 	c.Argon(s, "share", "create", "home", "--size", "320MiB", "--replicas", "1")
 	c.Argon(s, "machine", "create", "dev", "--image", "debian", "--memory", "160MiB", "--replicas", "1", "--share", "home:/mnt/home")
 	dev := newShareClient(c, s, "dev")
-	dev.mount(shareView(c, s, "home"), withFallocate)
+	dev.mount(shareView(c, s, "home"))
 	dev.must("cd /mnt/home && touch filler && seq 1000 >locked && exec 3<>locked && flock 3")
 	for round := range 4 {
-		dev.must("for n in 33554432 2097152 131072 4096; do while fallocate -o $(stat -c %s filler) -l $n filler; do :; done; done")
+		for _, size := range []string{"1M", "128K", "4K"} {
+			dev.must("dd if=/dev/zero of=filler oflag=append,direct conv=notrunc bs=" + size + " 2>&1 | grep 'No space left'")
+		}
 		dev.must(fmt.Sprintf("mkdir new%d 2>&1 | grep 'No space left'", round))
 		c.Argon(s, "app", "restart", "home")
 		// A direct read reaches the file server, and fails with EIO if the lock was lost.

@@ -48,13 +48,20 @@ func TestShareSuites(t *testing.T) {
 					a, b := newShareClient(c.For(t), s, "a"), newShareClient(c.For(t), s, "b")
 					for _, k := range []*shareClient{a, b} {
 						if !k.succeeds("mountpoint /mnt/home") {
-							k.mount(shareView(k.c, s, "home"), withFallocate)
+							k.mount(shareView(k.c, s, "home"))
 						}
 						k.must(fmt.Sprintf("mkdir -p /mnt/home/%d && cd /mnt/home/%[1]d", i))
 					}
 					suite.run(a, b)
 				})
 			}
+			// Only NFS 4.2 sends fallocate(2), SEEK_HOLE and copy_file_range(2) to the file server.
+			t.Run("stress-ng with the newest version", func(t *testing.T) {
+				b := newShareClient(c.For(t), s, "b")
+				b.mountNewest(shareView(b.c, s, "home"), "/mnt/newest")
+				b.must("mkdir /mnt/newest/newest && cd /mnt/newest/newest")
+				runStressors(b, nil)
+			})
 		})
 	}
 }

@@ -15,7 +15,7 @@ func TestShare(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
-	c.Argon(s, "image", "import", "nfs", harness.NFSImage(t))
+	c.Argon(s, "image", "import", "nfs", harness.Debian13NFSImage(t))
 	c.Argon(s, "share", "create", "home", "--size", "320MiB")
 	c.Argon(s, "machine", "create", "dev", "--image", "nfs", "--memory", "160MiB")
 	dev := newShareClient(c, s, "dev")
@@ -52,6 +52,8 @@ func TestShare(t *testing.T) {
 		t.Error("a read-only share accepted a write")
 	}
 	dev.must("umount /mnt/old")
+	dev.mountNewest(shareView(c, s, "old"), "/mnt/old")
+	dev.must("grep first /mnt/old/file && umount /mnt/old")
 	c.Argon(s, "share", "rm", "old", "--yes")
 
 	if said := c.ArgonFails(s, "share", "rm", "home", "--yes"); !strings.Contains(said, "in use by machine dev") {

@@ -3,11 +3,11 @@
 # counter. Each counter value is fsynced to disk before it is published on the
 # serial console and over HTTP on port 80.
 #
-#   tiny.sh OUTPUT [nfs|xen]
+#   tiny.sh OUTPUT [nfs|xen [SUITE]]
 #
 # With "nfs", the guest also has the NFS client and the ledger program. With "xen", it
 # boots under both Xen and QEMU. It then has the generic kernel, because PV GRUB cannot
-# decompress the cloud kernel.
+# decompress the cloud kernel. SUITE selects another Debian release than the host's.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 
@@ -24,7 +24,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 kernel=linux-image-cloud-amd64
 [[ ${2-} != xen ]] || kernel=linux-image-amd64
-"$here/packages.sh" "$work/debian" $kernel busybox-static
+DEBIAN=${3:+$3/amd64} "$here/packages.sh" "$work/debian" $kernel busybox-static
 
 # The guest runs entirely from its initramfs.
 init=$work/init

@@ -31,6 +31,12 @@ func NFSImage(t testing.TB) string {
 	return build(t, "tiny.sh", "nfs.img", "nfs")
 }
 
+// Debian13NFSImage is like NFSImage, but has the kernel of Debian 13 on any host.
+func Debian13NFSImage(t testing.TB) string {
+	t.Helper()
+	return build(t, "tiny.sh", "nfs-trixie.img", "nfs", "trixie")
+}
+
 // XenImage returns the path of a variant of the tiny guest that boots under both Xen and QEMU. With
 // the suffixes ".kernel", ".initrd" and ".ext4", the path names its boot files and a disk without a
 // partition table.

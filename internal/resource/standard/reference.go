@@ -20,10 +20,14 @@ import (
 // This file keeps references from dangling. A transaction that adds a reference also writes its target. It therefore
 // conflicts with a deletion of the target that has not seen the reference.
 
-// Dangles reports whether the target of a reference is missing. The default project exists even without a record.
+// Dangles reports whether the target of a reference is missing.
 func Dangles(st *catalog.State, ref schema.Reference) bool {
-	isDefaultProject := ref.Kind == catalog.KindProject && ref.Name == record.DefaultProject
-	return !isDefaultProject && st.Lookup(ref.Kind, ref.Name) == nil
+	return !isBuiltIn(ref) && st.Lookup(ref.Kind, ref.Name) == nil
+}
+
+// isBuiltIn reports whether the target of a reference exists even without a record.
+func isBuiltIn(ref schema.Reference) bool {
+	return ref.Kind == catalog.KindProject && ref.Name == record.DefaultProject
 }
 
 // ResolveReferences checks the references that r has and old lacks. old may be nil.
@@ -36,11 +40,10 @@ func (w Write) ResolveReferences(old, r schema.Object) error {
 		if slices.Contains(had, ref) {
 			continue
 		}
-		if Dangles(w.State, ref) {
-			return resource.NotFound(ref.Kind, ref.Name)
-		}
 		if target := w.State.Lookup(ref.Kind, ref.Name); target != nil {
 			w.Txn.Touch(target)
+		} else if !isBuiltIn(ref) {
+			return resource.NotFound(ref.Kind, ref.Name)
 		}
 	}
 	return nil

@@ -49,6 +49,10 @@ func Run(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
+	release, err := ganeshaRelease(context.WithoutCancel(ctx))
+	if err != nil {
+		return err
+	}
 	exports := make(chan share.Export)
 	running.Go(func() { followAgent(ctx, o.Socket, files, exports, o.Log) })
 
@@ -67,7 +71,8 @@ func Run(ctx context.Context, o Options) error {
 	if err := records.restore(saved, liveRecordsDir, first); err != nil {
 		return err
 	}
-	if err := configure(first, files, records); err != nil {
+	apply := func(e share.Export) error { return configure(e, ganeshaConfig(e, files, release), records) }
+	if err := apply(first); err != nil {
 		return err
 	}
 	server, err := startGanesha(o.Output)
@@ -81,14 +86,14 @@ func Run(ctx context.Context, o Options) error {
 		defer cancel()
 		persisted <- persistRecords(persist, liveRecordsDir, saved)
 	})
-	err = supervise(ctx, server, files, exports, records)
+	err = supervise(ctx, server, exports, apply)
 	server.kill()
 	stopPersisting()
 	return errors.Join(err, <-persisted, records.forgetPlacement())
 }
 
 // supervise applies new exports to a running Ganesha until it fails or ctx is done.
-func supervise(ctx context.Context, server *ganesha, files backend, exports <-chan share.Export, records recovery) error {
+func supervise(ctx context.Context, server *ganesha, exports <-chan share.Export, apply func(share.Export) error) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watch, cancel := context.WithCancel(ctx)
@@ -103,7 +108,7 @@ func supervise(ctx context.Context, server *ganesha, files backend, exports <-ch
 		case <-started:
 			started, pending = nil, exports
 		case e := <-pending:
-			if err := configure(e, files, records); err != nil {
+			if err := apply(e); err != nil {
 				return err
 			}
 			if err := server.reload(); err != nil {
@@ -122,11 +127,11 @@ func supervise(ctx context.Context, server *ganesha, files backend, exports <-ch
 }
 
 // configure makes the firewall, Ganesha's configuration file and the saved placement match e.
-func configure(e share.Export, files backend, records recovery) error {
+func configure(e share.Export, config string, records recovery) error {
 	if err := firewall.Admit(e.Clients); err != nil {
 		return fmt.Errorf("update the share's firewall: %w", err)
 	}
-	if err := renameio.WriteFile(configPath, []byte(ganeshaConfig(e, files)), 0o600); err != nil {
+	if err := renameio.WriteFile(configPath, []byte(config), 0o600); err != nil {
 		return fmt.Errorf("write the NFS-Ganesha configuration: %w", err)
 	}
 	// Access changes must take effect even if the volume is full.

@@ -98,7 +98,7 @@ func FuzzParseRecord(f *testing.F) {
 func TestGaneshaConfig(t *testing.T) {
 	e := exportOn("a", "b")
 	e.RootSquash, e.Clients = true, append(e.Clients, share.Client{Prefix: netip.MustParsePrefix("0.0.0.0/0")})
-	rest := ganeshaConfig(e, volumeBackend())
+	rest := ganeshaConfig(e, volumeBackend(), "")
 	for _, want := range []string{ // Ganesha uses the first matching block, so the order matters
 		"Access_Type = None;", "Squash = Root_Squash;",
 		"Clients = 10.0.0.5; Protocols = 4; Access_Type = RW;",
@@ -107,7 +107,7 @@ func TestGaneshaConfig(t *testing.T) {
 	} {
 		var found bool
 		if _, rest, found = strings.Cut(rest, want); !found {
-			t.Fatalf("%q is missing or out of order in:\n%s", want, ganeshaConfig(e, volumeBackend()))
+			t.Fatalf("%q is missing or out of order in:\n%s", want, ganeshaConfig(e, volumeBackend(), ""))
 		}
 	}
 }
@@ -132,4 +132,15 @@ func TestWatchdog(t *testing.T) {
 			t.Errorf("the hang was detected after %v of simulated time, want %v", got, want)
 		}
 	})
+}
+
+func TestMinorVersions(t *testing.T) {
+	for version, want := range map[string]string{
+		"V4.3": "1", "V6.1": "1", "V6-dev.3": "1", "unknown": "1",
+		"V6.2": "1, 2", "V6.5": "1, 2", "V7-dev.1": "1, 2", "V10.0": "1, 2",
+	} {
+		if got := minorVersions("NFS-Ganesha Release = " + version + "\n"); got != want {
+			t.Errorf("%s: got %q, want %q", version, got, want)
+		}
+	}
 }

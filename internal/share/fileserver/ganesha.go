@@ -2,6 +2,7 @@ package fileserver
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -63,8 +65,31 @@ func HostPaths() (paths []string) {
 	return paths
 }
 
+// ganeshaRelease returns the output of ganesha.nfsd -v.
+func ganeshaRelease(ctx context.Context) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, ganeshaPath, "-v").Output()
+	if err != nil {
+		return "", fmt.Errorf("read the version of NFS-Ganesha: %w", err)
+	}
+	return string(out), nil
+}
+
+// minorVersions returns the minor versions of NFS 4 that a release of Ganesha serves correctly. Over NFS 4.2, current
+// kernels read with READ_PLUS, and get zeros instead of data from a Ganesha before 6.2. See
+// https://github.com/nfs-ganesha/nfs-ganesha/issues/1188.
+func minorVersions(release string) string {
+	var major, minor int
+	_, _ = fmt.Sscanf(release, "NFS-Ganesha Release = V%d.%d", &major, &minor) // An unknown release counts as old.
+	if major > 6 || major == 6 && minor >= 2 {
+		return "1, 2"
+	}
+	return "1"
+}
+
 // ganeshaConfig returns the contents of Ganesha's configuration file; see ganesha-config(8).
-func ganeshaConfig(e share.Export, files backend) string {
+func ganeshaConfig(e share.Export, files backend, release string) string {
 	squash := "No_Root_Squash"
 	if e.RootSquash {
 		squash = "Root_Squash"
@@ -80,8 +105,8 @@ func ganeshaConfig(e share.Export, files backend) string {
 		}
 		fmt.Fprintf(&clients, "\tCLIENT { Clients = %s; Protocols = 4; Access_Type = %s; }\n", ganeshaPrefix(c.Prefix), access)
 	}
-	return files.blocks + fmt.Sprintf(configTemplate, share.Port, pluginDir(), leaseSeconds, graceSeconds, liveRecordsDir,
-		cacheEntries, files.cache, files.export, squash, clients.String())
+	return files.blocks + fmt.Sprintf(configTemplate, share.Port, pluginDir(), minorVersions(release), leaseSeconds,
+		graceSeconds, liveRecordsDir, cacheEntries, files.cache, files.export, squash, clients.String())
 }
 
 // ganeshaPrefix formats a prefix for a CLIENT block. Ganesha's parser rejects a prefix length of
@@ -114,7 +139,7 @@ const configTemplate = `NFS_CORE_PARAM {
 	Allow_Set_Io_Flusher_Fail = true;
 }
 NFSV4 {
-	Minor_Versions = 1, 2;
+	Minor_Versions = %s;
 	Lease_Lifetime = %d;
 	Grace_Period = %d;
 	RecoveryBackend = fs;

@@ -65,7 +65,7 @@ func serveToLibnfs(b *testing.B, export string) int {
 	config := filepath.Join(b.TempDir(), "ganesha.conf")
 	text := strings.NewReplacer(
 		path.Join(share.VolumeDir, exportDir), export, liveRecordsDir, b.TempDir(), "Minor_Versions = ", "Minor_Versions = 0, ",
-	).Replace(ganeshaConfig(share.Export{Clients: []share.Client{{Prefix: netip.MustParsePrefix("127.0.0.1/32")}}}, volumeBackend()))
+	).Replace(ganeshaConfig(share.Export{Clients: []share.Client{{Prefix: netip.MustParsePrefix("127.0.0.1/32")}}}, volumeBackend(), ""))
 	must(b, os.WriteFile(config, []byte(text), 0o600))
 	cmd := exec.CommandContext(b.Context(), ganeshaPath, "-F", "-f", config, "-L", config+".log", "-p", config+".pid")
 	must(b, cmd.Start())
