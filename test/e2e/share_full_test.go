@@ -21,9 +21,10 @@ func TestFullShare(t *testing.T) {
 	dev := newShareClient(c, s, "dev")
 	dev.mount(shareView(c, s, "home"))
 	dev.must("cd /mnt/home && touch filler && seq 1000 >locked && exec 3<>locked && flock 3")
+	const fill = "dd if=/dev/zero of=filler oflag=direct,seek_bytes seek=$(stat -c %s filler) conv=notrunc"
 	for round := range 4 {
 		for _, size := range []string{"1M", "128K", "4K"} {
-			dev.must("dd if=/dev/zero of=filler oflag=append,direct conv=notrunc bs=" + size + " 2>&1 | grep 'No space left'")
+			dev.must(fill + " bs=" + size + " 2>&1 | grep 'No space left'")
 		}
 		dev.must(fmt.Sprintf("mkdir new%d 2>&1 | grep 'No space left'", round))
 		c.Argon(s, "app", "restart", "home")
