@@ -62,22 +62,20 @@ type Options struct {
 // Client holds the typed clients for a server's API. It connects on first use, and reconnects after
 // a lost connection. It is safe for concurrent use.
 type Client struct {
-	Cluster     argonv1connect.ClusterServiceClient
-	Servers     argonv1connect.ServerServiceClient
-	Images      argonv1connect.ImageServiceClient
-	Volumes     argonv1connect.VolumeServiceClient
-	Snapshots   argonv1connect.SnapshotServiceClient
-	Machines    argonv1connect.MachineServiceClient
-	Networks    argonv1connect.NetworkServiceClient
-	FloatingIPs argonv1connect.FloatingIPServiceClient
-	Firewall    argonv1connect.FirewallServiceClient
-	Apps        argonv1connect.AppServiceClient
-	Shares      argonv1connect.ShareServiceClient
-	Stores      argonv1connect.StoreServiceClient
-	Secrets     argonv1connect.SecretServiceClient
-	Events      argonv1connect.EventServiceClient
-	Resources   argonv1connect.ResourceServiceClient
-	Documents   argonv1connect.ApplyServiceClient
+	Cluster   argonv1connect.ClusterServiceClient
+	Servers   argonv1connect.ServerServiceClient
+	Images    argonv1connect.ImageServiceClient
+	Volumes   argonv1connect.VolumeServiceClient
+	Snapshots argonv1connect.SnapshotServiceClient
+	Machines  argonv1connect.MachineServiceClient
+	Networks  argonv1connect.NetworkServiceClient
+	Apps      argonv1connect.AppServiceClient
+	Shares    argonv1connect.ShareServiceClient
+	Stores    argonv1connect.StoreServiceClient
+	Secrets   argonv1connect.SecretServiceClient
+	Events    argonv1connect.EventServiceClient
+	Resources argonv1connect.ResourceServiceClient
+	Documents argonv1connect.ApplyServiceClient
 
 	Checkpoints argonv1connect.CheckpointServiceClient
 	Access      argonv1connect.AccessServiceClient
@@ -160,8 +158,6 @@ func newClient(transport *http.Transport, url string, o Options) *Client {
 		Checkpoints: argonv1connect.NewCheckpointServiceClient(h, url, with),
 		Machines:    argonv1connect.NewMachineServiceClient(h, url, with),
 		Networks:    argonv1connect.NewNetworkServiceClient(h, url, with),
-		FloatingIPs: argonv1connect.NewFloatingIPServiceClient(h, url, with),
-		Firewall:    argonv1connect.NewFirewallServiceClient(h, url, with),
 		Apps:        argonv1connect.NewAppServiceClient(h, url, with),
 		Shares:      argonv1connect.NewShareServiceClient(h, url, with),
 		Stores:      argonv1connect.NewStoreServiceClient(h, url, with),

@@ -45,6 +45,14 @@ func Update[R schema.Object](ctx context.Context, c *Client, r R, paths ...strin
 	return unwrap[R](res.GetResource()), res.GetWarnings(), err
 }
 
+// Rename changes the name of a resource, if its kind allows that.
+func Rename[R schema.Object](ctx context.Context, c *Client, name, newName string) (R, error) {
+	r := schema.New(schema.KindFor[R]())
+	schema.Fill(r, &argonv1.Meta{Name: name}, schema.Spec(r))
+	res, err := c.Resources.UpdateResource(ctx, &argonv1.UpdateResourceRequest{Resource: schema.Wrap(r), NewName: newName})
+	return unwrap[R](res.GetResource()), err
+}
+
 // Delete deletes the named resource.
 func Delete[R schema.Object](ctx context.Context, c *Client, name string) error {
 	_, err := c.Resources.DeleteResource(ctx, &argonv1.DeleteResourceRequest{Kind: schema.KindFor[R](), Name: name})

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // This file handles field masks (google.protobuf.FieldMask), which select the fields that a request
@@ -20,6 +22,18 @@ const (
 
 // Writable returns the mask that replaces every field that clients can write.
 func Writable() []string { return []string{SpecPath, LabelsPath, ProtectionPath} }
+
+// MetaFields returns the fields of the meta that clients set: the name and the writable fields.
+func MetaFields() []protoreflect.FieldDescriptor {
+	all := (*argonv1.Meta)(nil).ProtoReflect().Descriptor().Fields()
+	fields := []protoreflect.FieldDescriptor{all.ByTextName("name")}
+	for _, path := range Writable() {
+		if name, ok := strings.CutPrefix(path, "meta."); ok {
+			fields = append(fields, all.ByTextName(name))
+		}
+	}
+	return fields
+}
 
 // IsWritable reports whether clients can write the field at a path of a resource.
 func IsWritable(path string) bool {

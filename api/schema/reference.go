@@ -1,7 +1,6 @@
 package schema
 
 import (
-	"slices"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
@@ -14,30 +13,43 @@ import (
 type Reference struct {
 	Kind, Name string
 	OnDelete   argonv1.OnDelete
+	// ByID is set if records hold the target's ID in place of its name.
+	ByID bool
 }
 
 // References returns the references in the spec of a resource or a record, in the order of their fields.
-func References(m proto.Message) []Reference {
-	if spec := Spec(m); spec != nil {
-		return appendReferences(nil, spec.ProtoReflect())
-	}
-	return nil
+func References(m proto.Message) (refs []Reference) {
+	RewriteReferences(m, func(ref Reference) string {
+		refs = append(refs, ref)
+		return ref.Name
+	})
+	return refs
 }
 
-func appendReferences(refs []Reference, m protoreflect.Message) []Reference {
+// RewriteReferences replaces the name in each reference of a spec. It does not write to m if no name changes.
+func RewriteReferences(m proto.Message, newName func(Reference) string) {
+	if spec := Spec(m); spec != nil {
+		rewriteReferences(spec.ProtoReflect(), newName)
+	}
+}
+
+func rewriteReferences(m protoreflect.Message, newName func(Reference) string) {
 	for _, f := range referringFields(m.Descriptor()) {
 		switch {
 		case !m.Has(f.field):
 		case f.field.IsList():
 			list := m.Get(f.field).List()
 			for i := range list.Len() {
-				refs = f.appendValue(refs, list.Get(i))
+				if v, changed := f.rewrite(list.Get(i), newName); changed {
+					list.Set(i, v)
+				}
 			}
 		default:
-			refs = f.appendValue(refs, m.Get(f.field))
+			if v, changed := f.rewrite(m.Get(f.field), newName); changed {
+				m.Set(f.field, v)
+			}
 		}
 	}
-	return refs
 }
 
 // DropReferences removes the elements that hold a matching reference from the lists at the top level of a spec.
@@ -49,7 +61,7 @@ func DropReferences(m proto.Message, matches func(Reference) bool) {
 		}
 		list, kept := spec.Mutable(f.field).List(), 0
 		for i := range list.Len() {
-			if !slices.ContainsFunc(f.appendValue(nil, list.Get(i)), matches) {
+			if !f.contains(list.Get(i), matches) {
 				list.Set(kept, list.Get(i))
 				kept++
 			}
@@ -64,11 +76,21 @@ type referringField struct {
 	target *argonv1.Reference
 }
 
-func (f referringField) appendValue(refs []Reference, v protoreflect.Value) []Reference {
+func (f referringField) rewrite(v protoreflect.Value, newName func(Reference) string) (protoreflect.Value, bool) {
 	if f.target == nil {
-		return appendReferences(refs, v.Message())
+		rewriteReferences(v.Message(), newName)
+		return v, false
 	}
-	return append(refs, Reference{Kind: f.target.GetKind(), Name: v.String(), OnDelete: f.target.GetOnDelete()})
+	name := newName(Reference{f.target.GetKind(), v.String(), f.target.GetOnDelete(), f.target.GetById()})
+	return protoreflect.ValueOfString(name), name != v.String()
+}
+
+func (f referringField) contains(v protoreflect.Value, matches func(Reference) bool) (found bool) {
+	f.rewrite(v, func(ref Reference) string {
+		found = found || matches(ref)
+		return ref.Name
+	})
+	return found
 }
 
 // referring memoizes referringFields, because every server indexes the references of each record that it receives.
@@ -81,7 +103,7 @@ func referringFields(d protoreflect.MessageDescriptor) (fields []referringField)
 	}
 	for i := range d.Fields().Len() {
 		f := d.Fields().Get(i)
-		target := proto.GetExtension(f.Options(), argonv1.E_RefersTo).(*argonv1.Reference)
+		target := RefersTo(f)
 		if target != nil || f.Message() != nil && len(referringFields(f.Message())) > 0 {
 			fields = append(fields, referringField{f, target})
 		}

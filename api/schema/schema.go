@@ -61,7 +61,7 @@ func KindFor[R Object]() string {
 }
 
 // Noun returns the name of a kind as it appears in a sentence.
-func Noun(kind string) string { return strings.ReplaceAll(kind, "-", " ") }
+func Noun(kind string) string { return strings.NewReplacer("-ip", " IP", "-", " ").Replace(kind) }
 
 // New returns an empty resource of a kind, which must exist.
 func New(kind string) Object {
@@ -120,7 +120,19 @@ func Fill(r Object, meta *argonv1.Meta, spec proto.Message) Object {
 	return r
 }
 
-// IsComputed reports whether the cluster chooses the value of a field that the client leaves empty.
-func IsComputed(f protoreflect.FieldDescriptor) bool {
-	return proto.GetExtension(f.Options(), argonv1.E_Computed).(bool)
+// Permission returns the permission that a request needs, given that of its method. A standard method needs the
+// permission of the kind in the request.
+func Permission(perm *argonv1.Permission, request any) *argonv1.Permission {
+	name, _ := Subject(request)
+	kind := Kind(name)
+	if !perm.GetPerKind() || kind == nil {
+		return perm
+	}
+	declared := kind.GetWrite()
+	if perm.GetVerb() == argonv1.Verb_VERB_READ {
+		declared = kind.GetRead()
+	}
+	perm = proto.CloneOf(perm)
+	perm.Resource, perm.Scope, perm.Role = name, declared.GetScope(), declared.GetRole()
+	return perm
 }

@@ -126,7 +126,7 @@ func TestText(t *testing.T) {
 
 func TestSameNetwork(t *testing.T) {
 	d := read(t, "kind: firewall\nname: a\nspec: {from: [{subnet: 192.0.2.7}]}")
-	have := &argonv1.CreateFirewallRuleRequest{Name: "a", Spec: &argonv1.FirewallRuleSpec{From: []*argonv1.FirewallPeer{{Kind: &argonv1.FirewallPeer_Subnet{Subnet: "192.0.2.7/32"}}}}}
+	have := &argonv1.FirewallRule{Meta: &argonv1.Meta{Name: "a"}, Spec: &argonv1.FirewallRuleSpec{From: []*argonv1.FirewallPeer{{Kind: &argonv1.FirewallPeer_Subnet{Subnet: "192.0.2.7/32"}}}}}
 	if changes := d.Changes(have); len(changes) > 0 {
 		t.Errorf("address differs from its normalized form: %v", changes)
 	}

@@ -12,9 +12,10 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/catalog/redact"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
@@ -34,12 +35,12 @@ type Change struct {
 func (c Change) String() string { return fmt.Sprintf("%s %s → %s", c.Field, c.From, c.To) }
 
 // Changes returns the fields in which a resource differs from the document. The "have" argument
-// describes the resource's current state, in the form of a create request. Redacted fields are not
-// compared.
+// describes the resource's current state, in the form of a create request.
 func (d *Document) Changes(have proto.Message) []Change {
 	var list []Change
-	compare(d.present, d.Request.ProtoReflect(), have.ProtoReflect(), fieldPath{}, func(c Change) {
-		c.Field = strings.TrimPrefix(c.Field, "meta.") // See nestMeta.
+	root := fieldPath{hasSecrets: schema.KindOf(have) != ""}
+	compare(d.present, d.Request.ProtoReflect(), have.ProtoReflect(), root, func(c Change) {
+		c.Field = strings.TrimPrefix(c.Field, "meta.") // See nestFields.
 		list = append(list, c)
 	})
 	return list
@@ -51,6 +52,8 @@ type fieldPath struct {
 	// inList is set if the field is inside a list. The field mask then names the whole list rather
 	// than an element.
 	inList bool
+	// hasSecrets is set within a resource whose current secrets are known.
+	hasSecrets bool
 }
 
 func (p fieldPath) join(field, mask string) fieldPath {
@@ -66,7 +69,7 @@ func compare(present map[string]any, want, have protoreflect.Message, in fieldPa
 	for i := range fields.Len() {
 		f := fields.Get(i)
 		inside, ok := present[string(f.Name())]
-		if options, _ := f.Options().(*descriptorpb.FieldOptions); !ok || options.GetDebugRedact() && !slices.Contains(comparedCredentials, f.FullName()) {
+		if !ok || schema.IsSecret(f) && !in.hasSecrets && !slices.Contains(comparedCredentials, f.FullName()) {
 			continue
 		}
 		at, w, h := in.join(f.JSONName(), string(f.Name())), want.Get(f), have.Get(f)
@@ -119,7 +122,7 @@ func show(f protoreflect.FieldDescriptor, v protoreflect.Value, there bool) stri
 	switch {
 	case !there && f.HasPresence(), f.IsList() && v.List().Len() == 0, f.IsMap() && v.Map().Len() == 0:
 		return "none"
-	case slices.Contains(comparedCredentials, f.FullName()):
+	case schema.IsSecret(f):
 		return "(redacted)"
 	case f.IsList():
 		var all []string
@@ -161,7 +164,7 @@ func formatValue(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 		return d.AsDuration().String()
 	}
 	var compact bytes.Buffer // protojson adds random whitespace
-	data, err := protojson.Marshal(v.Message().Interface())
+	data, err := protojson.Marshal(redact.Message(v.Message().Interface()))
 	if err != nil || json.Compact(&compact, data) != nil {
 		return "(unprintable value)"
 	}
@@ -217,4 +220,10 @@ func sameKeys(a, b protoreflect.Message) bool {
 		f := a.Descriptor().Fields().ByName(key)
 		return !same(f, a.Get(f), b.Get(f))
 	})
+}
+
+// comparedCredentials lists the secret fields of create requests whose current values a State holds.
+var comparedCredentials = []protoreflect.FullName{
+	"argon.v1.SetSecretRequest.value", "argon.v1.SetRegistryRequest.password",
+	"argon.v1.CreateBackupTargetRequest.credentials",
 }

@@ -109,7 +109,7 @@ func (p *State) dropBridgedAliases(desired []*Document) (warnings []string) {
 		app, _ := d.Request.(*argonv1.CreateAppRequest)
 		for _, nic := range app.GetSpec().GetTemplate().GetNetworks() {
 			key := object(catalog.KindNetwork, nic.GetNetworkId())
-			own, _ := p.resources[key].(*argonv1.CreateNetworkRequest) // nil for a shared network, which is bridged
+			own, _ := p.resources[key].(*argonv1.Network) // nil for a shared network, which is bridged
 			if d.isComposeService() && len(nic.GetAliases()) > 0 && p.names[key] != "" && own.GetSpec().GetOverlay() == nil {
 				nic.Aliases, warnings = nil, append(warnings, fmt.Sprintf("%s has no DNS name in the bridged %s", d, key))
 			}

@@ -79,7 +79,7 @@ func Encode(request proto.Message, d Directives) ([]byte, error) {
 	if i < 0 {
 		return nil, fmt.Errorf("encode %s: not a document kind", proto.MessageName(request))
 	}
-	fields := append(yaml.MapSlice{{Key: "kind", Value: kinds[i].name()}}, encodeMessage(request.ProtoReflect())...)
+	fields := append(yaml.MapSlice{{Key: "kind", Value: kinds[i].name()}}, encodeDocument(request)...)
 	if d.Replace {
 		fields = append(fields, yaml.MapItem{Key: keyReplace, Value: true})
 	}

@@ -166,8 +166,8 @@ func readOne(text []byte, sizes Sizes, budget *parselimit.YAMLBudget) (*Document
 	if d.directives, err = takeDirectives(kind, fields); err != nil {
 		return nil, fmt.Errorf("%s: %w", d, err)
 	}
-	if schema.Kind(kind) != nil {
-		if fields, err = nestMeta(fields); err != nil {
+	if r, ok := d.Request.(schema.Object); ok {
+		if fields, err = nestFields(r, fields); err != nil {
 			return nil, fmt.Errorf("%s: %w", d, err)
 		}
 	}

@@ -10,24 +10,12 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // This file executes one step of an apply plan, by calling the API operations that create or update
 // the resource.
-
-func writeNetwork(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
-	as := s.desired.(*argonv1.CreateNetworkRequest)
-	if len(s.changes) == 0 {
-		_, err = mutate(ctx, c, c.Networks.CreateNetwork, as)
-		return err
-	}
-	_, err = mutate(ctx, c, c.Networks.SetNetwork, &argonv1.SetNetworkRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels, UpdateMask: s.mask(), Revision: s.revision})
-	return err
-}
 
 func writeVolume(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) (err error) {
 	as := s.desired.(*argonv1.CreateVolumeRequest)
@@ -121,30 +109,6 @@ func writeMachine(ctx context.Context, c Service, s Step, report *argonv1.ApplyR
 		}
 	}
 	return nil
-}
-
-func writeFirewallRule(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
-	as := s.desired.(*argonv1.CreateFirewallRuleRequest)
-	if len(s.changes) == 0 {
-		_, err = mutate(ctx, c, c.Firewall.CreateFirewallRule, as)
-		return err
-	}
-	_, err = mutate(ctx, c, c.Firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision})
-	return err
-}
-
-func writeFloatingIP(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse) (err error) {
-	as := s.desired.(*argonv1.CreateFloatingIPRequest)
-	if len(s.changes) == 0 {
-		_, err = mutate(ctx, c, c.FloatingIPs.CreateFloatingIP, as)
-		return err
-	}
-	_, err = mutate(ctx, c, c.FloatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: s.Name, To: as.GetSpec().GetTo(), Revision: s.revision})
-	return err
-}
-
-func namesMachines(s Step) bool {
-	return slices.ContainsFunc(reference.All(s.desired), func(r reference.Reference) bool { return r.Kind == catalog.KindMachine })
 }
 
 // protection returns the resource's new deletion protection setting, or nil if the step does not

@@ -10,10 +10,10 @@ import (
 	"go.yaml.in/yaml/v2"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -179,8 +179,7 @@ func (p *State) partOfMachine(volume string) bool {
 // exported reports whether a field belongs in an exported document. It returns false for
 // credentials and for fields that only the cluster sets.
 func exported(f protoreflect.FieldDescriptor) bool {
-	options, _ := f.Options().(*descriptorpb.FieldOptions)
-	return !options.GetDebugRedact() && !slices.Contains(outputOnly, f.FullName()) && f.FullName() != "argon.v1.MachineSpec.cloud_init"
+	return !schema.IsSecret(f) && !slices.Contains(outputOnly, f.FullName()) && f.FullName() != "argon.v1.MachineSpec.cloud_init"
 }
 
 // encodeMessage is the inverse of translator.message. It omits unset fields.

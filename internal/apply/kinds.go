@@ -3,10 +3,12 @@ package apply
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -31,7 +33,7 @@ type kind struct {
 	// defaulted lists the fields for which a zero value asks the cluster to choose.
 	defaulted []string
 
-	// read adds the existing resources to a State.
+	// read adds the existing resources to a State. It is nil for a kind that has the standard methods.
 	read func(*State, context.Context, Service) error
 	// write creates or updates a resource. It adds warnings to the report.
 	write func(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) error
@@ -44,6 +46,11 @@ type kind struct {
 
 // name returns the kind's name in documents.
 func (k kind) name() string { return cmp.Or(k.alias, k.record) }
+
+func (k kind) withAlias(alias string) kind {
+	k.alias = alias
+	return k
+}
 
 // clusterWide reports whether resources of this kind belong to the cluster and not to a project.
 func (k kind) clusterWide() bool { return !catalog.OwnedByProjects(k.record) }
@@ -63,15 +70,7 @@ var referencedKinds = []kind{
 
 // kinds is in dependency order: a resource refers only to resources of earlier kinds.
 var kinds = []kind{
-	{
-		record:     catalog.KindNetwork,
-		request:    &argonv1.CreateNetworkRequest{},
-		changeable: []string{"labels", "spec.bridged.range", "spec.bridged.gateway", "spec.bridged.bgp_peer", "spec.overlay.mtu"},
-		defaulted:  []string{"spec.overlay.subnets"},
-		read:       (*State).readNetworks,
-		write:      writeNetwork,
-		remove:     removeNetwork,
-	},
+	standardKind(catalog.KindNetwork),
 	{
 		record:     catalog.KindProject,
 		request:    &argonv1.CreateProjectRequest{},
@@ -169,32 +168,9 @@ var kinds = []kind{
 		write:      writeApp,
 		remove:     removeApp,
 	},
-	{
-		record:     catalog.KindFirewallRule,
-		alias:      kindFirewall,
-		request:    &argonv1.CreateFirewallRuleRequest{},
-		changeable: []string{"spec.priority", "spec.action", "spec.egress", "spec.from", "spec.to", "spec.protocol", "spec.ports"},
-		defaulted:  []string{"spec.priority"},
-		read:       (*State).readFirewallRules,
-		write:      writeFirewallRule,
-		remove:     removeFirewallRule,
-	},
-	{
-		record:     catalog.KindFloatingIP,
-		request:    &argonv1.CreateFloatingIPRequest{},
-		changeable: []string{"spec.to"},
-		read:       (*State).readFloatingIPs,
-		write:      writeFloatingIP,
-		remove:     removeFloatingIP,
-	},
-	{
-		record:     catalog.KindNotifier,
-		request:    &argonv1.CreateNotifierRequest{},
-		changeable: []string{"spec", "secret"},
-		read:       (*State).readNotifiers,
-		write:      writeNotifier,
-		remove:     removeNotifier,
-	},
+	standardKind(catalog.KindFirewallRule).withAlias(kindFirewall),
+	standardKind(catalog.KindFloatingIP),
+	standardKind(catalog.KindNotifier),
 	{
 		record:     catalog.KindBackupTarget,
 		request:    &argonv1.CreateBackupTargetRequest{},
@@ -223,4 +199,14 @@ func kindNamed(name string) *kind {
 		}
 	}
 	return nil
+}
+
+// canChange reports whether the field at a path can be changed after creation.
+func (k kind) canChange(path string) bool {
+	r, ok := k.request.(schema.Object)
+	if !ok {
+		return under(path, k.changeable)
+	}
+	contains := func(f schema.Field) bool { return under(path, []string{f.Path}) }
+	return !slices.ContainsFunc(schema.Fields(r, schema.IsImmutable), contains)
 }

@@ -105,7 +105,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 		for _, c := range d.Changes(have) {
 			switch {
 			case under(c.Path, kindNamed(d.Kind).createOnly):
-			case !under(c.Path, kindNamed(d.Kind).changeable), c.Path == "spec.singleton" && c.To == "true":
+			case !kindNamed(d.Kind).canChange(c.Path), c.Path == "spec.singleton" && c.To == "true":
 				found.add(fmt.Errorf("%s: %s exists, and apply cannot change its %s from %s to %s", d.Where, d, c.Field, c.From, c.To))
 			case under(c.Path, kindNamed(d.Kind).needsStop) && p.running[d.Object]:
 				found.add(fmt.Errorf("%s: %s is running: stop it before you change its %s", d.Where, d, c.Field))
@@ -155,12 +155,17 @@ var instanceSuffix = regexp.MustCompile(`-[0-9]+$`)
 // exists in the cluster nor is defined by another document.
 func (p *State) checkReferences(d *Document, desired []*Document) error {
 	var found problems
-	for _, r := range d.references() {
+	var had []reference.Reference // These may have outlived their targets.
+	if have, ok := p.resources[d.Object].(schema.Object); ok {
+		had = reference.All(have)
+	}
+	for _, r := range reference.All(d.Request) {
 		r.Name = fetch.Redact(r.Name)
 		has := func(kind, name string) bool {
 			return slices.ContainsFunc(desired, func(d *Document) bool { return d.Kind == kind && d.Name == name })
 		}
 		switch {
+		case slices.Contains(had, r), p.unread[r.Kind]:
 		case p.names[object(r.Kind, r.Name)] != "", has(r.Kind, r.Name), r.Kind == catalog.KindNetwork && r.Name == "":
 		case r.Kind == catalog.KindMachine && (has(kindShare, r.Name) || has(catalog.KindApp, r.Name) || has(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))):
 		case r.Kind == "app image" && r.Name != "": // it may be in a registry, or in a file that the client imports

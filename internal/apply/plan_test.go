@@ -16,7 +16,7 @@ import (
 func sampleState() *State {
 	p := newState()
 	meta := func(name string) *argonv1.Meta { return &argonv1.Meta{Id: "ID-" + name, Name: name, Revision: 7} }
-	p.add("network", meta("shop"), &argonv1.CreateNetworkRequest{Name: "shop", Spec: &argonv1.NetworkSpec{
+	p.add("network", meta("shop"), &argonv1.Network{Meta: meta("shop"), Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}},
 	}})
 	p.add("volume", meta("data"), &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 1 << 30, Replicas: 2, Store: argonv1.VolumeStore_VOLUME_STORE_MIRROR})
@@ -117,16 +117,6 @@ func TestAliasHidesNoNameOrID(t *testing.T) {
 	for _, key := range []string{"debian", "A"} {
 		if got := p.nameOf(reference.Reference{Kind: "image", Name: key}); got != "debian" {
 			t.Errorf("%s refers to %s, want debian", key, got)
-		}
-	}
-}
-
-func TestDeletedInstanceKeepsItsName(t *testing.T) {
-	p := newState()
-	p.refer("app", &argonv1.Meta{Id: "A", Name: "web"})
-	for id, want := range map[string]string{"A/web-1": "web-1", "REMOVED/web-1": "REMOVED/web-1"} {
-		if got := p.nameOf(reference.Reference{Kind: "machine", Name: id}); got != want {
-			t.Errorf("%s is named %q, want %q", id, got, want)
 		}
 	}
 }

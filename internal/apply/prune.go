@@ -8,7 +8,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/reference"
@@ -155,8 +154,8 @@ func (p pruner) matches(key resource.Object) bool {
 }
 
 // inheritedLabel checks whether a cloned resource matches the selector through a label that it
-// inherited from its source. It returns that label's key, or "" if there is no such label. Such a
-// object is not pruned, because nobody labeled it explicitly.
+// inherited from its source. It returns that label's key, or "" if there is no such label. Such an
+// object is not pruned, because no user has labeled it.
 func (p pruner) inheritedLabel(key resource.Object) string {
 	for _, label := range p.state.meta[key].GetInheritedLabels() {
 		if _, selected := p.selector[label]; selected {
@@ -265,9 +264,6 @@ func newUser(key resource.Object, request proto.Message) user {
 			u.uses[object(catalog.KindApp, r.Name)], u.uses[object(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))] = true, true
 		}
 	}
-	for _, r := range schema.References(request) {
-		u.uses[object(r.Kind, r.Name)] = true
-	}
 	switch r := request.(type) {
 	case *argonv1.CreateMachineRequest:
 		u.mounts = r.GetVolumes()
@@ -310,25 +306,5 @@ func removeMachine(ctx context.Context, c Service, r *argonv1.PruneRequest) erro
 
 func removeApp(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
 	_, err := mutate(ctx, c, c.Apps.RemoveApp, &argonv1.RemoveAppRequest{Name: r.GetName(), Revision: r.GetRevision(), Force: r.GetForce(), AcceptedLosses: r.GetAcceptedLosses()})
-	return err
-}
-
-func removeNetwork(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: r.GetName(), Revision: r.GetRevision()})
-	return err
-}
-
-func removeFirewallRule(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: r.GetName(), Revision: r.GetRevision()})
-	return err
-}
-
-func removeFloatingIP(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.FloatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: r.GetName(), Revision: r.GetRevision()})
-	return err
-}
-
-func removeNotifier(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Notifiers.RemoveNotifier, &argonv1.RemoveNotifierRequest{Name: r.GetName(), Revision: r.GetRevision()})
 	return err
 }

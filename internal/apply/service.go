@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 	"github.com/argon-cluster/argon/internal/image"
@@ -21,8 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/images"
 	resourcekinds "github.com/argon-cluster/argon/internal/resource/kinds"
 	"github.com/argon-cluster/argon/internal/resource/machines"
-	"github.com/argon-cluster/argon/internal/resource/networks"
-	"github.com/argon-cluster/argon/internal/resource/notifiers"
+	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/shares"
 	"github.com/argon-cluster/argon/internal/resource/standard"
@@ -38,17 +38,13 @@ type CallFunc func(ctx context.Context, request proto.Message, run func(context.
 type Service struct {
 	Env           *resource.Env
 	Images        images.Service
-	Networks      networks.Service
 	Volumes       volumes.Service
 	Machines      machines.Service
 	Apps          apps.Service
 	Shares        shares.Service
 	Resources     standard.Service
 	Secrets       secrets.Service
-	Notifiers     notifiers.Service
 	Stores        stores.Service
-	Firewall      networks.Firewall
-	FloatingIPs   networks.FloatingIPs
 	Access        access.Service
 	BackupTargets backups.Targets
 
@@ -60,17 +56,13 @@ func NewService(env *resource.Env, freezer *volumes.Freezer, call CallFunc) Serv
 	return Service{
 		Env:           env,
 		Images:        images.Service{Env: env},
-		Networks:      networks.Service{Env: env},
 		Volumes:       volumes.Service{Env: env, Freezer: freezer},
 		Machines:      machines.Service{Env: env, Freezer: freezer},
 		Apps:          apps.Service{Env: env},
 		Shares:        shares.Service{Env: env},
 		Resources:     standard.Service{Env: env, Kinds: resourcekinds.All()},
 		Secrets:       secrets.Service{Env: env},
-		Notifiers:     notifiers.Service{Env: env},
 		Stores:        stores.Service{Env: env},
-		Firewall:      networks.Firewall{Env: env},
-		FloatingIPs:   networks.FloatingIPs{Env: env},
 		Access:        access.Service{Env: env},
 		BackupTargets: backups.Targets{Env: env},
 		call:          call,
@@ -214,7 +206,8 @@ func (p *State) describe(s Step) *argonv1.ApplyStep {
 // deferred reports whether a step must run after the other steps. Such a step may refer to machines
 // or app instances that the other steps create.
 func (s Step) deferred() bool {
-	return s.Kind == catalog.KindFloatingIP || s.Kind == kindFirewall && namesMachines(s)
+	isMachine := func(r reference.Reference) bool { return r.Kind == catalog.KindMachine }
+	return slices.ContainsFunc(reference.All(s.desired), isMachine)
 }
 
 // imageOf returns the image that a step needs, or nil.
@@ -301,7 +294,7 @@ func (p *State) pin(ctx context.Context, s Step) context.Context {
 	for _, v := range machine.GetVolumes() {
 		ctx = resource.Pin(ctx, catalog.KindVolume, p.meta[object(catalog.KindVolume, v.GetName())])
 	}
-	return resource.Pin(ctx, s.Kind, p.meta[s.Object])
+	return resource.Pin(ctx, cmp.Or(schema.KindOf(s.desired), s.Kind), p.meta[s.Object])
 }
 
 // approvedSteps recomputes the steps that the client has approved, from their documents. It copies

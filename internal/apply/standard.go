@@ -8,13 +8,12 @@ import (
 
 	"go.yaml.in/yaml/v2"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
@@ -22,45 +21,69 @@ import (
 // writable fields of the meta at its top level.
 
 func standardKind(name string) kind {
-	read := func(p *State, ctx context.Context, c Service) error {
-		list, err := c.Resources.ListResources(ctx, &argonv1.ListResourcesRequest{Kind: name})
-		for _, wrapped := range list.GetResources() {
-			r := schema.Unwrap(wrapped)
-			p.add(name, r.GetMeta(), r)
-			p.addForeignUser(c.Env.CachedState(ctx), object(name, r.GetMeta().GetName()))
-		}
+	remove := func(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
+		req := &argonv1.DeleteResourceRequest{Kind: name, Name: r.GetName(), Revision: r.GetRevision()}
+		_, err := mutate(ctx, c, c.Resources.DeleteResource, req)
 		return err
 	}
-	return kind{
-		record: name, request: schema.New(name), changeable: schema.Writable(),
-		read: read, write: writeResource, remove: removeResource,
-	}
+	return kind{record: name, request: schema.New(name), write: writeResource, remove: remove}
 }
 
-// addForeignUser records whether another project uses a resource. A State lacks the resources of other projects.
-func (p *State) addForeignUser(st *catalog.State, key resource.Object) {
-	for kind, user := range st.Referrers(key.Kind, key.Name) {
-		if catalog.OwnedByProjects(kind) && !st.Owns(user) {
-			p.usedElsewhere[key] = true
-		}
-	}
-}
-
-// nestMeta converts the fields of a document to those of a resource.
-func nestMeta(fields map[string]any) (map[string]any, error) {
-	meta := map[string]any{}
-	nested := map[string]any{"meta": meta}
-	for _, key := range slices.Sorted(maps.Keys(fields)) {
-		switch key {
-		case "name", "labels", "deletionProtection", "deletion_protection":
-			meta[key] = fields[key]
-		case "spec":
-			nested[key] = fields[key]
+func (k kind) readResources(p *State, ctx context.Context, c Service) error {
+	list, err := c.Resources.ListWithSecrets(ctx, k.record)
+	st := c.Env.CachedState(ctx)
+	for _, r := range list {
+		switch meta := r.GetMeta(); {
+		case meta.GetDeleting():
+		case !k.clusterWide() && !st.Owns(r): // The project may use a shared resource, but not define it.
+			p.refer(k.name(), meta, meta.GetName())
 		default:
-			return nil, fmt.Errorf("%s: unknown field (want one of name, labels, deletionProtection, spec)", key)
+			p.add(k.name(), meta, r)
+			p.usedElsewhere[object(k.name(), meta.GetName())] = hasForeignUser(st, k.record, meta)
 		}
 	}
-	return nested, nil
+	return err
+}
+
+// hasForeignUser reports whether another project uses a resource. A State lacks the resources of other projects.
+func hasForeignUser(st *catalog.State, kind string, target *argonv1.Meta) bool {
+	for userKind, user := range st.Referrers(kind, target) {
+		if catalog.OwnedByProjects(userKind) && !st.Owns(user) {
+			return true
+		}
+	}
+	return false
+}
+
+// nestFields converts the fields of a document to those of a resource like r. A secret may be at the top level too.
+func nestFields(r schema.Object, fields map[string]any) (map[string]any, error) {
+	move := func(f protoreflect.FieldDescriptor, to map[string]any) {
+		for _, key := range []string{f.JSONName(), f.TextName()} {
+			if value, ok := fields[key]; ok && to != nil && to[key] == nil {
+				to[key] = value
+				delete(fields, key)
+			}
+		}
+	}
+	meta, known := map[string]any{}, ""
+	for _, f := range schema.MetaFields() {
+		move(f, meta)
+		known += f.JSONName() + ", "
+	}
+	if fields[schema.SpecPath] == nil {
+		fields[schema.SpecPath] = map[string]any{}
+	}
+	spec, _ := fields[schema.SpecPath].(map[string]any)
+	for _, f := range schema.Fields(r, schema.IsSecret) {
+		move(f, spec)
+	}
+	for _, key := range slices.Sorted(maps.Keys(fields)) {
+		if key != schema.SpecPath {
+			return nil, fmt.Errorf("%s: unknown field (want one of %sspec)", key, known)
+		}
+	}
+	fields["meta"] = meta
+	return fields, nil
 }
 
 // encodeDocument returns the fields of a document, without the kind.
@@ -69,10 +92,16 @@ func encodeDocument(m proto.Message) yaml.MapSlice {
 	if !ok {
 		return encodeMessage(m.ProtoReflect())
 	}
-	meta := r.GetMeta()
-	meta = &argonv1.Meta{Name: meta.GetName(), Labels: meta.GetLabels(), DeletionProtection: meta.GetDeletionProtection()}
-	spec := yaml.MapItem{Key: "spec", Value: encodeMessage(schema.Spec(r).ProtoReflect())}
-	return append(encodeMessage(meta.ProtoReflect()), spec)
+	var fields yaml.MapSlice
+	for _, f := range schema.MetaFields() {
+		if meta := r.GetMeta().ProtoReflect(); meta.Has(f) {
+			fields = append(fields, yaml.MapItem{Key: f.JSONName(), Value: encodeField(f, meta.Get(f))})
+		}
+	}
+	if spec := schema.Spec(r).ProtoReflect(); spec.IsValid() {
+		fields = append(fields, yaml.MapItem{Key: schema.SpecPath, Value: encodeMessage(spec)})
+	}
+	return fields
 }
 
 // mutation returns the request that carries out a step.
@@ -86,7 +115,13 @@ func (s Step) mutation() standard.Mutation {
 	for _, c := range s.changes {
 		mask.Paths = append(mask.Paths, c.Mask)
 	}
-	mask.Normalize()
+	for _, f := range schema.Fields(r, schema.IsSecret) { // A new destination gets only the secrets in the document.
+		if f.IsSet(s.Request.(schema.Object)) {
+			mask.Paths = append(mask.Paths, f.Path)
+		} else {
+			f.Clear(r)
+		}
+	}
 	return &argonv1.UpdateResourceRequest{Resource: schema.Wrap(r), UpdateMask: mask}
 }
 
@@ -100,23 +135,4 @@ func writeResource(ctx context.Context, c Service, s Step, report *argonv1.Apply
 	}
 	report.Warnings = append(report.Warnings, res.GetWarnings()...)
 	return err
-}
-
-func removeResource(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	req := &argonv1.DeleteResourceRequest{Kind: r.GetKind(), Name: r.GetName(), Revision: r.GetRevision()}
-	_, err := mutate(ctx, c, c.Resources.DeleteResource, req)
-	return err
-}
-
-// references returns the references of a document whose targets must exist.
-func (d *Document) references() (list []reference.Reference) {
-	if schema.Kind(d.Kind) == nil {
-		return reference.All(d.Request)
-	}
-	for _, r := range schema.References(d.Request) {
-		if r.OnDelete != argonv1.OnDelete_ON_DELETE_KEEP {
-			list = append(list, reference.Reference{Kind: r.Kind, Name: r.Name, Field: schema.SpecPath})
-		}
-	}
-	return list
 }

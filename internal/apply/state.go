@@ -49,6 +49,8 @@ type State struct {
 	halted map[resource.Object]bool
 	// usedElsewhere holds the resources that another project uses.
 	usedElsewhere map[resource.Object]bool
+	// unread holds the kinds that the caller may not apply, whose resources are missing.
+	unread map[string]bool
 }
 
 func newState() *State {
@@ -63,6 +65,7 @@ func newState() *State {
 		running:        map[resource.Object]bool{},
 		secretVersions: map[string]uint32{},
 		usedElsewhere:  map[resource.Object]bool{},
+		unread:         map[string]bool{},
 		halted:         map[resource.Object]bool{},
 	}
 }
@@ -88,12 +91,18 @@ func (p *State) refer(kind string, meta *argonv1.Meta, words ...string) {
 // resources.
 func ReadState(ctx context.Context, c Service) (*State, error) {
 	p := newState()
+	p.names[object(catalog.KindNetwork, "user")] = "user"
 	admin := resource.IsClusterAdmin(ctx, c.Env.CachedState(ctx))
 	for _, k := range slices.Concat(kinds, referencedKinds) {
 		if !admin && k.clusterWide() && k.write != nil {
+			p.unread[k.name()] = true
 			continue
 		}
-		if err := k.read(p, ctx, c); err != nil {
+		read := k.read
+		if read == nil {
+			read = k.readResources
+		}
+		if err := read(p, ctx, c); err != nil {
 			return nil, err
 		}
 	}
@@ -105,10 +114,6 @@ func ReadState(ctx context.Context, c Service) (*State, error) {
 
 // nameOf resolves a reference to the resource's name. An unknown reference is returned unchanged.
 func (p *State) nameOf(r reference.Reference) string {
-	appID, instance, pending := record.ParsePendingInstance(r.Name)
-	if pending && r.Kind == catalog.KindMachine && p.names[object(catalog.KindApp, appID)] != "" {
-		return instance
-	}
 	return cmp.Or(p.names[object(r.Kind, fetch.Redact(r.Name))], r.Name) // an image's stored source has no credentials
 }
 
@@ -125,20 +130,6 @@ func (p *State) readImages(ctx context.Context, c Service) error {
 		}
 		p.refer(kind, i.GetMeta(), words...)
 	}
-	return err
-}
-
-func (p *State) readNetworks(ctx context.Context, c Service) error {
-	list, err := query(ctx, c.Networks.ListNetworks, &argonv1.ListNetworksRequest{})
-	for _, v := range list.GetNetworks() {
-		n := v.GetNetwork()
-		if n.GetMeta().GetProject() != resource.ProjectFrom(ctx) { // The project may use a shared network, but not define it.
-			p.refer(catalog.KindNetwork, n.GetMeta(), n.GetMeta().GetName())
-			continue
-		}
-		p.add(catalog.KindNetwork, n.GetMeta(), &argonv1.CreateNetworkRequest{Name: n.GetMeta().GetName(), Spec: n.GetSpec(), Labels: n.GetMeta().GetLabels()})
-	}
-	p.names[object(catalog.KindNetwork, "user")] = "user"
 	return err
 }
 
@@ -201,25 +192,6 @@ func (p *State) readApps(ctx context.Context, c Service) error {
 		p.add(catalog.KindApp, app.GetMeta(), &argonv1.CreateAppRequest{Name: app.GetMeta().GetName(), Spec: app.GetSpec(), Labels: app.GetMeta().GetLabels(), DeletionProtection: app.GetMeta().GetDeletionProtection()})
 		for _, m := range v.GetInstances() { // firewall rules and floating IPs refer to instances as machines
 			p.refer(catalog.KindMachine, m.GetMachine().GetMeta(), m.GetMachine().GetMeta().GetName())
-		}
-	}
-	return err
-}
-
-func (p *State) readFirewallRules(ctx context.Context, c Service) error {
-	list, err := query(ctx, c.Firewall.ListFirewallRules, &argonv1.ListFirewallRulesRequest{})
-	for _, v := range list.GetRules() {
-		r := v.GetRule()
-		p.add(kindFirewall, r.GetMeta(), &argonv1.CreateFirewallRuleRequest{Name: r.GetMeta().GetName(), Spec: r.GetSpec()})
-	}
-	return err
-}
-
-func (p *State) readFloatingIPs(ctx context.Context, c Service) error {
-	list, err := query(ctx, c.FloatingIPs.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{})
-	for _, v := range list.GetFloatingIps() {
-		if a := v.GetFloatingIp(); !a.GetRemoving() {
-			p.add(catalog.KindFloatingIP, a.GetMeta(), &argonv1.CreateFloatingIPRequest{Name: a.GetMeta().GetName(), Spec: a.GetSpec()})
 		}
 	}
 	return err

@@ -18,7 +18,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/machines"
-	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
@@ -56,14 +55,6 @@ func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, step
 			if len(s.changes) == 0 {
 				st = c.assume(st, &argonv1.Secret{Meta: st.NewMeta(s.Name), Values: []*argonv1.SecretValue{{Version: 1}}})
 			}
-		case *argonv1.CreateNetworkRequest:
-			if len(s.changes) > 0 {
-				return nil
-			}
-			var n *argonv1.Network
-			if n, err = networks.PlanCreate(ctx, st, request); err == nil {
-				st = c.assume(st, n)
-			}
 		case *argonv1.CreateAppRequest:
 			if err := machines.CheckMounts(s.Object, request.GetSpec().GetVolumes()); err != nil {
 				return err
@@ -74,8 +65,11 @@ func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, step
 			}
 			st, err = c.dryRunApp(ctx, st, s, request)
 		case schema.Object:
-			if !resource.RightsOf(ctx, st).Permits(schema.Kind(s.Kind).GetWrite(), st.Project()) {
+			if !resource.RightsOf(ctx, st).Permits(schema.Kind(schema.KindOf(request)).GetWrite(), st.Project()) {
 				return nil // The step will be denied, and its other errors would reveal what exists.
+			}
+			if i > 0 && s.deferred() {
+				return nil // The controller has yet to create the instances of new apps.
 			}
 			st, err = c.Resources.Preview(ctx, st, s.mutation())
 		default:

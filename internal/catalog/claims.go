@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -16,7 +17,7 @@ import (
 // This file implements claims. With a claim, a record reserves a unique value other than its name,
 // such as an address or a network number. Each claim is an etcd key under uniquePrefix, and the
 // key's value is the record's ID. The key is created and deleted together with the record. During
-// the record's lifetime, only PutMachine and PutNetwork change its claims.
+// the record's lifetime, only PutMachine and PutUnchecked change its claims.
 //
 // Two concurrent calls that claim the same value conflict on the key. One call gets ErrConflict, as
 // it would for a conflict on a record. That call then retries from a catalog state that includes
@@ -49,16 +50,16 @@ func (t descriptor[T]) claiming(c claims[T]) descriptor[T] {
 // addressesOf returns the key prefix under which a network's addresses are reserved.
 func addressesOf(networkID string) string { return "address/" + networkID + "/" }
 
-func networkClaims() claims[*argonv1.Network] {
-	return claims[*argonv1.Network]{
-		own: func(n *argonv1.Network) []string {
+func networkClaims() claims[*catalogv1.Network] {
+	return claims[*catalogv1.Network]{
+		own: func(n *catalogv1.Network) []string {
 			keys := []string{"network-number/" + strconv.FormatUint(uint64(n.GetVni()), 10)}
 			if lan := n.GetSpec().GetBridged(); lan != nil {
 				keys = append(keys, fmt.Sprintf("lan/%s/%d", lan.GetBridge(), lan.GetVlan()))
 			}
 			return keys
 		},
-		usedBelow: func(n *argonv1.Network) string { return addressesOf(n.GetMeta().GetId()) },
+		usedBelow: func(n *catalogv1.Network) string { return addressesOf(n.GetMeta().GetId()) },
 	}
 }
 
@@ -102,16 +103,20 @@ func appClaims() claims[*argonv1.App] {
 
 // floatingIPClaims makes floating IPs unique. A server answers for a floating IP on every network
 // that the server is connected to, so the address must be unique across networks.
-func floatingIPClaims() claims[*argonv1.FloatingIP] {
-	return claims[*argonv1.FloatingIP]{
-		own: func(a *argonv1.FloatingIP) (keys []string) {
+func floatingIPClaims() claims[*catalogv1.FloatingIP] {
+	return claims[*catalogv1.FloatingIP]{
+		own: func(a *catalogv1.FloatingIP) (keys []string) {
 			for _, ip := range a.GetSpec().GetIps() {
 				keys = append(keys, addressesOf(a.GetSpec().GetNetworkId())+ip, "follows/"+ip)
 			}
 			return keys
 		},
-		needs: func(a *argonv1.FloatingIP) []string {
-			return []string{networks.key(a.GetSpec().GetNetworkId()), machines.key(a.GetSpec().GetTo().GetMachineId())}
+		needs: func(a *catalogv1.FloatingIP) []string {
+			keys := []string{networks.key(a.GetSpec().GetNetworkId())}
+			if id := a.GetSpec().GetTo().GetMachineId(); id != "" {
+				keys = append(keys, machines.key(id))
+			}
+			return keys
 		},
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -15,7 +16,7 @@ import (
 func TestClaims(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
-	shop := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Vni: 1}
+	shop := &catalogv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Vni: 1}
 	if err := s.Networks.Create(ctx, shop); err != nil {
 		t.Fatal(err)
 	}
@@ -29,8 +30,8 @@ func TestClaims(t *testing.T) {
 	if err := s.Machines.Create(ctx, web); err != nil {
 		t.Fatal(err)
 	}
-	floatingIP := func(name, ip, machine string) *argonv1.FloatingIP {
-		return &argonv1.FloatingIP{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.FloatingIPSpec{NetworkId: id, Ips: []string{ip}, To: &argonv1.FloatingIPTarget{MachineId: machine}}}
+	floatingIP := func(name, ip, machine string) *catalogv1.FloatingIP {
+		return &catalogv1.FloatingIP{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.FloatingIPSpec{NetworkId: id, Ips: []string{ip}, To: &argonv1.FloatingIPTarget{MachineId: machine}}}
 	}
 	site := floatingIP("site", "192.0.2.50", web.GetMeta().GetId())
 	if err := s.FloatingIPs.Create(ctx, site); err != nil {
@@ -38,15 +39,15 @@ func TestClaims(t *testing.T) {
 	}
 	before := content(t, cli)
 	for what, txn := range map[string]*catalog.Txn{
-		"duplicate network number":             s.Txn().Create(&argonv1.Network{Meta: &argonv1.Meta{Name: "other"}, Vni: 1}),
+		"duplicate network number":             s.Txn().CreateUnchecked(&catalogv1.Network{Meta: &argonv1.Meta{Name: "other"}, Vni: 1}),
 		"duplicate IP address":                 s.Txn().Create(in("db", id, "m2", "10.0.0.2")),
 		"duplicate MAC address":                s.Txn().Create(in("db", id, "m1", "10.0.0.3")),
 		"missing network":                      s.Txn().Create(in("db", "gone", "m2", "10.0.0.3")),
 		"delete network in use":                s.Txn().Delete(proto.CloneOf(shop)),
-		"duplicate floating IP":                s.Txn().Create(floatingIP("other", "192.0.2.50", web.GetMeta().GetId())),
-		"floating IP with a machine's address": s.Txn().Create(floatingIP("other", "10.0.0.2", web.GetMeta().GetId())),
+		"duplicate floating IP":                s.Txn().CreateUnchecked(floatingIP("other", "192.0.2.50", web.GetMeta().GetId())),
+		"floating IP with a machine's address": s.Txn().CreateUnchecked(floatingIP("other", "10.0.0.2", web.GetMeta().GetId())),
 		"machine with a floating IP's address": s.Txn().Create(in("db", id, "m2", "192.0.2.50")),
-		"floating IP for a missing machine":    s.Txn().Create(floatingIP("other", "192.0.2.51", "gone")),
+		"floating IP for a missing machine":    s.Txn().CreateUnchecked(floatingIP("other", "192.0.2.51", "gone")),
 	} {
 		if err := txn.Commit(ctx); !errors.Is(err, catalog.ErrConflict) {
 			t.Errorf("%s: %v, want a conflict", what, err)

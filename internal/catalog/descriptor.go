@@ -160,6 +160,8 @@ type kind interface {
 	// find returns the record in st that has the same ID as r. If there is none, it returns a nil
 	// pointer of r's type.
 	find(st *State, r Record) Record
+	// replace adds an update that may change the name and the claims of a record.
+	replace(x *Txn, next, previous Record) *Txn
 	// idOfName returns the ID of the record with the given name, or "" if there is none.
 	idOfName(st *State, project, name string) string
 	// inEveryView reports whether a record is sent to every server, including those that hold only

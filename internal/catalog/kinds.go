@@ -65,15 +65,15 @@ var (
 			withCloudInit(func(r *argonv1.Checkpoint) *argonv1.CloudInit { return r.GetMachine().GetSpec().GetCloudInit() }).
 			in(func(st *State) *Records[*argonv1.Checkpoint] { return &st.Checkpoints }, checkpointLinks).
 			private(privacy[*argonv1.Checkpoint]{hidden: hidesCheckpoint, redact: redactCheckpoint})
-	networks = named[*argonv1.Network](KindNetwork).
+	networks = named[*catalogv1.Network](KindNetwork).
 			claiming(networkClaims()).
-			in(func(st *State) *Records[*argonv1.Network] { return &st.Networks }, networkLinks).
-			global(needsBridge, linkedIDs(func(st *State) *Records[*argonv1.Network] { return &st.Networks }, ofNIC))
-	floatingIPs = named[*argonv1.FloatingIP](KindFloatingIP).
+			in(func(st *State) *Records[*catalogv1.Network] { return &st.Networks }, networkLinks).
+			global(needsBridge, linkedIDs(func(st *State) *Records[*catalogv1.Network] { return &st.Networks }, ofNIC))
+	floatingIPs = named[*catalogv1.FloatingIP](KindFloatingIP).
 			claiming(floatingIPClaims()).
-			in(func(st *State) *Records[*argonv1.FloatingIP] { return &st.FloatingIPs }, floatingIPLinks)
-	firewall = named[*argonv1.FirewallRule](KindFirewallRule).
-			in(func(st *State) *Records[*argonv1.FirewallRule] { return &st.Firewall }, firewallLinks)
+			in(func(st *State) *Records[*catalogv1.FloatingIP] { return &st.FloatingIPs }, floatingIPLinks)
+	firewall = named[*catalogv1.FirewallRule](KindFirewallRule).
+			in(func(st *State) *Records[*catalogv1.FirewallRule] { return &st.Firewall }, firewallLinks)
 	apps = named[*argonv1.App](KindApp).
 		claiming(appClaims()).
 		in(func(st *State) *Records[*argonv1.App] { return &st.Apps }, appLinks).
@@ -107,10 +107,10 @@ var (
 	tasks = named[*argonv1.Task](KindTask).
 		in(func(st *State) *Records[*argonv1.Task] { return &st.Tasks }, nameLinks).
 		asLeaf()
-	notifiers = named[*argonv1.Notifier](KindNotifier).
-			in(func(st *State) *Records[*argonv1.Notifier] { return &st.Notifiers }, nameLinks).
+	notifiers = named[*catalogv1.Notifier](KindNotifier).
+			in(func(st *State) *Records[*catalogv1.Notifier] { return &st.Notifiers }, nameLinks).
 			asLeaf().
-			private(privacy[*argonv1.Notifier]{redact: redactNotifier})
+			private(privacy[*catalogv1.Notifier]{redact: redactNotifier})
 	devicePools = named[*catalogv1.DevicePool](KindDevicePool).
 			in(func(st *State) *Records[*catalogv1.DevicePool] { return &st.DevicePools }, nameLinks).
 			asLeaf()

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -180,7 +181,7 @@ func machineLinks(m *argonv1.Machine) []string {
 	return links
 }
 
-func networkLinks(n *argonv1.Network) []string {
+func networkLinks(n *catalogv1.Network) []string {
 	links := []string{nameLink(n.GetMeta())}
 	if n.GetSpec().GetBridged().GetNic() {
 		links = append(links, ofNIC)
@@ -188,7 +189,7 @@ func networkLinks(n *argonv1.Network) []string {
 	return links
 }
 
-func floatingIPLinks(a *argonv1.FloatingIP) []string {
+func floatingIPLinks(a *catalogv1.FloatingIP) []string {
 	links := []string{nameLink(a.GetMeta()), toNetwork(a.GetSpec().GetNetworkId()), toMachine(a.GetSpec().GetTo().GetMachineId())}
 	for _, r := range a.GetPendingReleases() {
 		if link := toServer(r.GetServerId()); !slices.Contains(links, link) {
@@ -244,7 +245,7 @@ func usedLinks(project string, s *argonv1.MachineSpec) (links []string) {
 
 func storeLinks(s *argonv1.Store) []string { return []string{anyStore, nameLink(s.GetMeta())} }
 
-func firewallLinks(r *argonv1.FirewallRule) []string {
+func firewallLinks(r *catalogv1.FirewallRule) []string {
 	return []string{nameLink(r.GetMeta()), toNetwork(r.GetSpec().GetNetworkId())}
 }
 
@@ -355,7 +356,7 @@ func (st *State) MachinesIn(networkID string) iter.Seq[*argonv1.Machine] {
 }
 
 // RulesFor yields the firewall rules for the machines in a network.
-func (st *State) RulesFor(networkID string) iter.Seq[*argonv1.FirewallRule] {
+func (st *State) RulesFor(networkID string) iter.Seq[*catalogv1.FirewallRule] {
 	return st.Firewall.Linked(toNetwork(networkID))
 }
 
@@ -373,22 +374,22 @@ func (st *State) MachinesWithAddress(networkID, address string) iter.Seq[*argonv
 }
 
 // FloatingIPsOf yields the floating IPs that are assigned to a machine.
-func (st *State) FloatingIPsOf(machineID string) iter.Seq[*argonv1.FloatingIP] {
+func (st *State) FloatingIPsOf(machineID string) iter.Seq[*catalogv1.FloatingIP] {
 	return st.FloatingIPs.Linked(toMachine(machineID))
 }
 
 // FloatingIPsLeaving yields the floating IPs that a server must release.
-func (st *State) FloatingIPsLeaving(serverID string) iter.Seq[*argonv1.FloatingIP] {
+func (st *State) FloatingIPsLeaving(serverID string) iter.Seq[*catalogv1.FloatingIP] {
 	return st.FloatingIPs.Linked(toServer(serverID))
 }
 
 // FloatingIPsUnsettled yields the floating IPs that have a pending release or are being removed.
-func (st *State) FloatingIPsUnsettled() iter.Seq[*argonv1.FloatingIP] {
+func (st *State) FloatingIPsUnsettled() iter.Seq[*catalogv1.FloatingIP] {
 	return st.FloatingIPs.Linked(unsettled)
 }
 
 // FloatingIPsIn yields the floating IPs in an external network.
-func (st *State) FloatingIPsIn(networkID string) iter.Seq[*argonv1.FloatingIP] {
+func (st *State) FloatingIPsIn(networkID string) iter.Seq[*catalogv1.FloatingIP] {
 	return st.FloatingIPs.Linked(toNetwork(networkID))
 }
 

@@ -3,6 +3,7 @@ package catalog
 import (
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -155,7 +156,7 @@ func disableImage(r *argonv1.Image) {
 
 func redactUser(r *argonv1.User) { r.PasswordHash = "" }
 
-func redactNotifier(r *argonv1.Notifier) {
+func redactNotifier(r *catalogv1.Notifier) {
 	if r.Spec != nil {
 		r.Spec.WebhookUrl = ""
 	}

@@ -10,16 +10,13 @@ import (
 // name and addresses, and releases the old ones. The argument "was" is the machine's record before
 // the change. The commit fails with ErrExists if the new name is taken. It fails with ErrConflict
 // if an address is taken or a network no longer exists.
-func (x *Txn) PutMachine(m, was *argonv1.Machine) *Txn { return replace(x, machines, m, was) }
+func (x *Txn) PutMachine(m, was *argonv1.Machine) *Txn { return machines.replace(x, m, was) }
 
-// PutNetwork adds an update of network n to the transaction. The update may rename the network. The
-// argument "was" is the network's record before the change. See PutMachine.
-func (x *Txn) PutNetwork(n, was *argonv1.Network) *Txn { return replace(x, networks, n, was) }
+// PutVolume is like PutMachine, for a volume.
+func (x *Txn) PutVolume(v, was *argonv1.Volume) *Txn { return volumes.replace(x, v, was) }
 
-// PutVolume is like PutNetwork, for a volume.
-func (x *Txn) PutVolume(v, was *argonv1.Volume) *Txn { return replace(x, volumes, v, was) }
-
-func replace[T Record](x *Txn, t descriptor[T], r, was T) *Txn {
+func (t descriptor[T]) replace(x *Txn, next, previous Record) *Txn {
+	r, was := next.(T), previous.(T)
 	x.add(r, putting)
 	if x.err != nil {
 		return x

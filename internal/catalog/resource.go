@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // This file gives access to records whose kind is known only at run time, and reserves the specs of the kinds in
@@ -21,9 +23,61 @@ func (st *State) NewRecord(kind, name string) schema.Object {
 	return schema.Fill(r, &argonv1.Meta{Id: NewID(), Name: name, Project: scopeOf(kind, st.project)}, schema.Spec(r))
 }
 
-// Lookup returns a record of a kind in NamedKinds by its name, or nil. See Named.
+// Lookup returns a record of a kind in NamedKinds by its name, or nil. It finds the cluster's records, and the records
+// that the selected project owns or may use.
 func (st *State) Lookup(kind, name string) schema.Object {
-	return st.ByID(kind, st.IDOfName(kind, st.project, name))
+	if r := st.ByID(kind, st.IDOfName(kind, st.project, name)); r != nil {
+		return r
+	}
+	for _, r := range st.unindexed(kind) {
+		if r.GetMeta().GetName() == name {
+			return r
+		}
+	}
+	return nil
+}
+
+// Resolve is like Lookup, but also accepts an ID.
+func (st *State) Resolve(kind, nameOrID string) schema.Object {
+	if r := st.ByID(kind, nameOrID); r != nil && (st.Owns(r) || st.Lookup(kind, r.GetMeta().GetName()) == r) {
+		return r
+	}
+	return st.Lookup(kind, nameOrID)
+}
+
+// unindexed returns the records that the selected project can name although they are not in its index of names: the
+// networks that are shared with it, and the default project before it has a stored record.
+func (st *State) unindexed(kind string) (list []schema.Object) {
+	switch {
+	case kind == KindNetwork:
+		for _, id := range st.ProjectByKey(st.project).GetSpec().GetNetworkIds() {
+			if n := st.Networks.Get(id); n != nil {
+				list = append(list, n)
+			}
+		}
+	case kind == KindProject && Named(&st.Projects, record.DefaultProject) == nil:
+		list = append(list, st.ProjectByKey(""))
+	}
+	return list
+}
+
+// Target returns the record to which a reference in the selected project refers, or nil.
+func (st *State) Target(ref schema.Reference) schema.Object {
+	if ref.ByID {
+		return st.Resolve(ref.Kind, ref.Name)
+	}
+	return st.Lookup(ref.Kind, ref.Name)
+}
+
+// TargetName returns the name that users know for a stored reference. If the target is gone, it returns ref.Name.
+func (st *State) TargetName(ref schema.Reference) string {
+	if appID, instance, ok := record.ParsePendingInstance(ref.Name); ok && st.Owns(st.Apps.Get(appID)) {
+		return instance
+	}
+	if target := st.Target(ref); target != nil {
+		return target.GetMeta().GetName()
+	}
+	return ref.Name
 }
 
 // ByID returns a record of a kind in NamedKinds, or nil.
@@ -32,20 +86,28 @@ func (st *State) ByID(kind, id string) schema.Object {
 	return r
 }
 
-// From is like NamedFrom, for a kind in NamedKinds.
+// From yields the records that Lookup finds, in name order, starting at the given name.
 func (st *State) From(kind, name string) iter.Seq[schema.Object] {
-	prefix := toName(scopeOf(kind, st.project), "")
-	return scan(kindOf(Ref{Kind: kind}).index(st), prefix, name)
+	indexed := scan(kindOf(Ref{Kind: kind}).index(st), toName(scopeOf(kind, st.project), ""), name)
+	all := slices.DeleteFunc(st.unindexed(kind), func(r schema.Object) bool { return r.GetMeta().GetName() < name })
+	if len(all) == 0 {
+		return indexed
+	}
+	all = slices.AppendSeq(all, indexed)
+	slices.SortFunc(all, func(a, b schema.Object) int { return cmp.Compare(a.GetMeta().GetName(), b.GetMeta().GetName()) })
+	return slices.Values(all)
 }
 
-// Referrers yields the kind and the record of each resource whose spec refers to the named one.
-func (st *State) Referrers(kind, name string) iter.Seq2[string, schema.Object] {
-	prefix := linkKey(toReferenced(kind, st.project, name), "")
+// Referrers yields the kind and the record of each resource whose spec refers to the target.
+func (st *State) Referrers(kind string, target *argonv1.Meta) iter.Seq2[string, schema.Object] {
+	refs := []schema.Reference{{Kind: kind, Name: target.GetName()}, {Kind: kind, Name: target.GetId(), ByID: true}}
 	return func(yield func(string, schema.Object) bool) {
-		for _, k := range stateKinds {
-			for r := range scan(k.index(st), prefix, "") {
-				if !yield(k.name(), r) {
-					return
+		for _, ref := range refs {
+			for _, k := range stateKinds {
+				for r := range scan(k.index(st), linkKey(toReferenced(target.GetProject(), ref), ""), "") {
+					if !yield(k.name(), r) {
+						return
+					}
 				}
 			}
 		}
@@ -61,14 +123,17 @@ func scan(index *tree, prefix, from string) iter.Seq[schema.Object] {
 	}
 }
 
-func toReferenced(kind, project, name string) string {
-	return "reference/" + kind + "/" + scopeOf(kind, project) + "/" + name
+func toReferenced(project string, ref schema.Reference) string {
+	if ref.ByID {
+		return "reference-id/" + ref.Name
+	}
+	return "reference/" + ref.Kind + "/" + scopeOf(ref.Kind, project) + "/" + ref.Name
 }
 
 // appendReferenceLinks adds the index keys of the references that the schema declares.
 func appendReferenceLinks(links []string, r Record) []string {
 	for _, ref := range schema.References(r) {
-		links = append(links, toReferenced(ref.Kind, r.(schema.Object).GetMeta().GetProject(), ref.Name))
+		links = append(links, toReferenced(r.(schema.Object).GetMeta().GetProject(), ref))
 	}
 	return links
 }
@@ -76,11 +141,18 @@ func appendReferenceLinks(links []string, r Record) []string {
 // CreateUnchecked is like Create, but accepts any spec. Only the write path may call it.
 func (x *Txn) CreateUnchecked(r Record) *Txn { return x.add(r, creating) }
 
-// PutUnchecked is like Put, but accepts any spec. Only the write path may call it.
-func (x *Txn) PutUnchecked(r Record) *Txn { return x.add(r, putting) }
+// PutUnchecked is like PutMachine, but accepts any kind and any spec. Only the write path may call it.
+func (x *Txn) PutUnchecked(r, was Record) *Txn { return kindOfRecord(r).replace(x, r, was) }
 
 // TxnOn starts a transaction that is planned from st. Its Put and Touch accept resources whose specs are as in st.
 func (s *Store) TxnOn(st *State) *Txn { return &Txn{store: s, base: st} }
+
+// AllowRebinding lets Put change the IDs in the references of a spec. The controller needs that, because an instance
+// gets a new ID whenever it is recreated under its name.
+func (x *Txn) AllowRebinding() *Txn {
+	x.rebinds = true
+	return x
+}
 
 // checkSpec fails the transaction if writing r might change a spec that only the write path may change.
 func (x *Txn) checkSpec(r Record) *Txn {
@@ -88,11 +160,32 @@ func (x *Txn) checkSpec(r Record) *Txn {
 	if k == nil || schema.Kind(k.name()) == nil {
 		return x
 	}
+	err := errSpecChanged(k.name())
 	if x.base != nil {
-		if old := k.find(x.base, r); old.ProtoReflect().IsValid() && proto.Equal(schema.Spec(old), schema.Spec(r)) {
+		switch old := k.find(x.base, r).(schema.Object); {
+		case old.GetMeta() != nil && (sameSpec(old, r) || x.rebinds && sameSpec(withoutIDs(old), withoutIDs(r))):
 			return x
+		case old.GetMeta().GetRevision() != r.(schema.Object).GetMeta().GetRevision():
+			err = fmt.Errorf("%s: %w", k.name(), ErrConflict)
 		}
 	}
-	x.err = cmp.Or(x.err, fmt.Errorf("catalog: only the write path may write the spec of a %s", k.name()))
+	x.err = cmp.Or(x.err, err)
 	return x
+}
+
+func errSpecChanged(kind string) error {
+	return fmt.Errorf("catalog: only the write path may write the spec of a %s", kind)
+}
+
+func sameSpec(a, b Record) bool { return proto.Equal(schema.Spec(a), schema.Spec(b)) }
+
+func withoutIDs(r Record) Record {
+	r = proto.Clone(r)
+	schema.RewriteReferences(r, func(ref schema.Reference) string {
+		if ref.ByID {
+			return ""
+		}
+		return ref.Name
+	})
+	return r
 }

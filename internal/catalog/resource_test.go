@@ -10,7 +10,9 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestOrdinaryWritesCannotChangeSpecs(t *testing.T) {
@@ -70,4 +72,42 @@ func TestReceiptsAreBoundedPerCaller(t *testing.T) {
 	}
 	expect("eve", "1", false)
 	expect("bob", "0", true)
+}
+
+func TestRebindingChangesOnlyIDs(t *testing.T) {
+	s, _ := newStore(t)
+	spec := &argonv1.FirewallRuleSpec{To: []*argonv1.FirewallPeer{record.MachinePeer("A")}}
+	rule := &catalogv1.FirewallRule{Meta: &argonv1.Meta{Name: "a"}, Spec: spec}
+	if err := s.Firewall.Create(t.Context(), rule); err != nil {
+		t.Fatal(err)
+	}
+	st, _ := s.Txn().CreateUnchecked(rule).Preview(catalog.NewState())
+	rebound, widened := proto.CloneOf(rule), proto.CloneOf(rule)
+	rebound.Spec.To[0], widened.Spec.To = record.MachinePeer("B"), nil
+	_, throughTable := s.Firewall.Update(t.Context(), rule.GetMeta().GetId(), func(r *catalogv1.FirewallRule) error {
+		r.Spec.Egress = true
+		return nil
+	})
+	for name, err := range map[string]error{
+		"not allowed":  s.TxnOn(st).Put(rebound).Commit(t.Context()),
+		"other change": s.TxnOn(st).AllowRebinding().Put(widened).Commit(t.Context()),
+		"table":        throughTable,
+	} {
+		if err == nil || !strings.Contains(err.Error(), "only the write path") {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+	if err := s.TxnOn(st).AllowRebinding().Put(rebound).Commit(t.Context()); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestDeletedInstanceKeepsItsName(t *testing.T) {
+	st := catalog.NewState()
+	st.Apps.Put("A", &argonv1.App{Meta: &argonv1.Meta{Id: "A", Name: "web"}})
+	for id, want := range map[string]string{"A/web-1": "web-1", "REMOVED/web-1": "REMOVED/web-1"} {
+		if got := st.TargetName(schema.Reference{Kind: "machine", Name: id, ByID: true}); got != want {
+			t.Errorf("%s is named %q, want %q", id, got, want)
+		}
+	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -382,7 +383,7 @@ func publishesPorts(_ *State, _ string, m *argonv1.Machine) bool {
 	return len(m.GetSpec().GetPorts()) > 0
 }
 
-func needsBridge(_ *State, _ string, n *argonv1.Network) bool {
+func needsBridge(_ *State, _ string, n *catalogv1.Network) bool {
 	return n.GetSpec().GetBridged().GetNic()
 }
 

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -138,16 +139,16 @@ func TestScopeTracksChanges(t *testing.T) {
 					m.Run = &argonv1.MachineRun{Resume: &argonv1.Resume{CheckpointId: perhaps.Draw(t, "from")}}
 					next.Machines.Put(k, m)
 				case KindNetwork:
-					next.Networks.Put(k, &argonv1.Network{Meta: meta, Spec: &argonv1.NetworkSpec{
+					next.Networks.Put(k, &catalogv1.Network{Meta: meta, Spec: &argonv1.NetworkSpec{
 						Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Nic: rapid.Bool().Draw(t, "uses a NIC")}},
 					}})
 				case KindFloatingIP:
-					next.FloatingIPs.Put(k, &argonv1.FloatingIP{
+					next.FloatingIPs.Put(k, &catalogv1.FloatingIP{
 						Meta: meta, Spec: &argonv1.FloatingIPSpec{NetworkId: id.Draw(t, "outside"), To: &argonv1.FloatingIPTarget{MachineId: id.Draw(t, "target")}},
-						PendingReleases: []*argonv1.FloatingIPRelease{{ServerId: server.Draw(t, "releasing")}},
+						PendingReleases: []*catalogv1.FloatingIPRelease{{ServerId: server.Draw(t, "releasing")}},
 					})
 				case KindFirewallRule:
-					next.Firewall.Put(k, &argonv1.FirewallRule{Meta: meta, Spec: &argonv1.FirewallRuleSpec{NetworkId: id.Draw(t, "for")}})
+					next.Firewall.Put(k, &catalogv1.FirewallRule{Meta: meta, Spec: &argonv1.FirewallRuleSpec{NetworkId: id.Draw(t, "for")}})
 				case KindCheckpoint:
 					next.Checkpoints.Put(k, &argonv1.Checkpoint{Meta: meta, MachineId: id.Draw(t, "of"), ServerId: server.Draw(t, "by"), MemoryVolumeId: perhaps.Draw(t, "memory")})
 				case KindVolumeStatus:
@@ -213,11 +214,11 @@ func TestServerScope(t *testing.T) {
 		machine("runs on "+id, &argonv1.Assignment{ServerId: id}, "disk of "+id)
 		machine("comes to "+id, &argonv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{ToServerId: id}}, "disk that comes to "+id)
 		machine("ran on "+id, &argonv1.Assignment{LastServerId: id})
-		st.Networks.Put("outside "+id, &argonv1.Network{Meta: &argonv1.Meta{Id: "outside " + id, Name: id}})
-		st.FloatingIPs.Put("leads to "+id, &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: "leads to " + id, Name: id}, Spec: &argonv1.FloatingIPSpec{
+		st.Networks.Put("outside "+id, &catalogv1.Network{Meta: &argonv1.Meta{Id: "outside " + id, Name: id}})
+		st.FloatingIPs.Put("leads to "+id, &catalogv1.FloatingIP{Meta: &argonv1.Meta{Id: "leads to " + id, Name: id}, Spec: &argonv1.FloatingIPSpec{
 			NetworkId: "outside " + id, To: &argonv1.FloatingIPTarget{MachineId: "runs on " + id},
 		}})
-		st.FloatingIPs.Put("leaves "+id, &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: "leaves " + id, Name: id}, PendingReleases: []*argonv1.FloatingIPRelease{{ServerId: id}}})
+		st.FloatingIPs.Put("leaves "+id, &catalogv1.FloatingIP{Meta: &argonv1.Meta{Id: "leaves " + id, Name: id}, PendingReleases: []*catalogv1.FloatingIPRelease{{ServerId: id}}})
 		machine("has a disk on "+id, &argonv1.Assignment{ServerId: "other"}, "replica on "+id)
 	}
 	for _, id := range []string{"runs on me", "has a disk on other"} {

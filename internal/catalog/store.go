@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -30,6 +31,8 @@ const (
 	auditPrefix    = prefix + "audit/"
 	secretsPrefix  = prefix + "secrets/"
 	receiptsPrefix = prefix + "receipts/"
+	// serialKey is written by Txn.Serialize.
+	serialKey = prefix + "serial"
 	// fullKey exists while the catalog is full.
 	fullKey = statePrefix + "full"
 	// For contentPrefix and contentOfPrefix, see content.go.
@@ -57,22 +60,22 @@ type Store struct {
 	Images      Table[*argonv1.Image]
 	Volumes     Table[*argonv1.Volume]
 	Machines    Table[*argonv1.Machine]
-	Networks    Table[*argonv1.Network]
-	Firewall    Table[*argonv1.FirewallRule]
+	Networks    Table[*catalogv1.Network]
+	Firewall    Table[*catalogv1.FirewallRule]
 	Apps        Table[*argonv1.App]
 	Secrets     Table[*argonv1.Secret]
 	Stores      Table[*argonv1.Store]
 	Credentials Table[*argonv1.Credential]
 	Tasks       Table[*argonv1.Task]
 	BackupJobs  Table[*argonv1.BackupJob]
-	Notifiers   Table[*argonv1.Notifier]
+	Notifiers   Table[*catalogv1.Notifier]
 	Tokens      Table[*argonv1.Token]
 	Events      *Events
 	// Audit is the log of who made which request. It is separate from Events so that a burst of
 	// events, such as after a rack fails, cannot evict audit entries.
 	Audit *Events
 
-	FloatingIPs Table[*argonv1.FloatingIP]
+	FloatingIPs Table[*catalogv1.FloatingIP]
 	Checkpoints Table[*argonv1.Checkpoint]
 	Clients     Table[*argonv1.ClientCertificate]
 }
@@ -166,9 +169,9 @@ func newStore(e etcd) *Store {
 		Images:      &table[*argonv1.Image]{e, images},
 		Volumes:     &table[*argonv1.Volume]{e, volumes},
 		Machines:    &table[*argonv1.Machine]{e, machines},
-		Networks:    &table[*argonv1.Network]{e, networks},
-		FloatingIPs: &table[*argonv1.FloatingIP]{e, floatingIPs},
-		Firewall:    &table[*argonv1.FirewallRule]{e, firewall},
+		Networks:    &table[*catalogv1.Network]{e, networks},
+		FloatingIPs: &table[*catalogv1.FloatingIP]{e, floatingIPs},
+		Firewall:    &table[*catalogv1.FirewallRule]{e, firewall},
 		Apps:        &table[*argonv1.App]{e, apps},
 		Secrets:     &table[*argonv1.Secret]{e, secrets},
 		Stores:      &table[*argonv1.Store]{e, stores},
@@ -177,7 +180,7 @@ func newStore(e etcd) *Store {
 		Credentials: &table[*argonv1.Credential]{e, credentials},
 		Tasks:       &table[*argonv1.Task]{e, tasks},
 		BackupJobs:  &table[*argonv1.BackupJob]{e, backupJobs},
-		Notifiers:   &table[*argonv1.Notifier]{e, notifiers},
+		Notifiers:   &table[*catalogv1.Notifier]{e, notifiers},
 		Tokens:      &table[*argonv1.Token]{e, tokens},
 		Events:      &Events{etcd: e, prefix: eventsPrefix, now: time.Now},
 		Audit:       &Events{etcd: e, prefix: auditPrefix, now: time.Now},

@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -221,11 +222,15 @@ func (t *table[T]) Update(ctx context.Context, id string, change func(T) error) 
 		if err != nil {
 			return r, err
 		}
+		old := proto.CloneOf(r)
 		if err := change(r); err != nil {
 			if errors.Is(err, ErrUnchanged) {
 				return r, nil
 			}
 			return r, err
+		}
+		if schema.Kind(t.kind) != nil && !sameSpec(old, r) {
+			return r, errSpecChanged(t.kind)
 		}
 		err = t.Put(ctx, r)
 		if errors.Is(err, ErrConflict) {

@@ -27,11 +27,13 @@ import (
 // As configured by internal/cluster, etcd accepts 2048 operations per transaction, which is enough
 // for 1,000 records.
 type Txn struct {
-	store   *Store
-	base    *State // See TxnOn.
-	changes []change
-	err     error
-	onWrite func(r Record, created bool)
+	store      *Store
+	base       *State // See TxnOn.
+	serialized bool
+	rebinds    bool // See AllowRebinding.
+	changes    []change
+	err        error
+	onWrite    func(r Record, created bool)
 }
 
 // Txn starts a transaction.
@@ -149,6 +151,21 @@ func (x *Txn) WhileLost(serverID string, revision int64) *Txn {
 	return x
 }
 
+// Serialize makes the transaction fail with ErrConflict if another serialized transaction was committed after the given
+// revision, from which it must have been planned. This protects the rules that no single record or claim can, such as
+// that subnets must not overlap. Only the first call has an effect.
+func (x *Txn) Serialize(revision int64) *Txn {
+	if !x.serialized {
+		x.changes = append(x.changes, change{
+			what: "the cluster", verb: putting,
+			guards: []guard{{key: serialKey, revision: revision, orEarlier: true, refused: conflict}},
+			ops:    []clientv3.Op{clientv3.OpPut(serialKey, "")},
+		})
+	}
+	x.serialized = true
+	return x
+}
+
 // DryRun drops the writes that have been added, and keeps their conditions. Commit then changes nothing, but fails
 // exactly if the real commit would.
 func (x *Txn) DryRun() {
@@ -222,6 +239,8 @@ type guard struct {
 	// revision is the expected revision of the key's last change. 0 means that the key must not
 	// exist.
 	revision int64
+	// orEarlier also accepts an earlier revision, and a missing key.
+	orEarlier bool
 	// value, if set, is the value that the key must have. It is compared instead of the key's
 	// revision.
 	value string
@@ -241,6 +260,8 @@ func (g guard) compare() clientv3.Cmp {
 		return clientv3.Compare(clientv3.CreateRevision(g.key), "=", 0).WithPrefix()
 	case g.present:
 		return clientv3.Compare(clientv3.ModRevision(g.key), ">", 0)
+	case g.orEarlier:
+		return clientv3.Compare(clientv3.ModRevision(g.key), "<", g.revision+1)
 	case g.value != "":
 		return clientv3.Compare(clientv3.Value(g.key), "=", g.value)
 	}
@@ -264,6 +285,8 @@ func (g guard) holds(found *mvccpb.KeyValue) bool {
 	switch {
 	case g.present:
 		return found != nil
+	case g.orEarlier:
+		return found.GetModRevision() <= g.revision
 	case g.value != "":
 		return found != nil && string(found.Value) == g.value
 	}

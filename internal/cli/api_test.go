@@ -37,8 +37,7 @@ type fakeAPI struct {
 	argonv1connect.UnimplementedSnapshotServiceHandler
 	argonv1connect.UnimplementedMachineServiceHandler
 	argonv1connect.UnimplementedNetworkServiceHandler
-	argonv1connect.UnimplementedFloatingIPServiceHandler
-	argonv1connect.UnimplementedFirewallServiceHandler
+	argonv1connect.UnimplementedResourceServiceHandler
 	argonv1connect.UnimplementedEventServiceHandler
 
 	// listed is the last ListMachines request.
@@ -72,17 +71,7 @@ var (
 	snapshot1 = &argonv1.SnapshotView{Volume: "db", Servers: []string{"s1", "s2"}, Clones: []string{"test"}, Snapshot: &argonv1.Snapshot{
 		Id: 1, Name: "monday", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, Generation: 7, Created: created, Group: "01G1", GroupSize: 2,
 	}}
-	image1   = &argonv1.Image{Meta: &argonv1.Meta{Name: "debian"}, SizeBytes: 2 << 30, SourceFormat: "qcow2", Sha256: strings.Repeat("ab", 32)}
-	network1 = &argonv1.NetworkView{Interfaces: 1, Network: &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
-		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/24"}, Isolated: true}},
-	}}}
-	rule1 = &argonv1.FirewallRuleView{
-		Network: "shop", From: []string{"label:role=app"}, To: []string{"db"}, Machines: []string{"db"}, InactiveReasons: []string{"no machine has that label"},
-		Rule: &argonv1.FirewallRule{Meta: &argonv1.Meta{Name: "db-only"}, Spec: &argonv1.FirewallRuleSpec{
-			Priority: 10, Action: argonv1.FirewallAction_FIREWALL_ACTION_ALLOW,
-			Protocol: argonv1.FirewallProtocol_FIREWALL_PROTOCOL_TCP, Ports: []*argonv1.PortRange{{First: 5432}, {First: 80, Last: 89}},
-		}},
-	}
+	image1 = &argonv1.Image{Meta: &argonv1.Meta{Name: "debian"}, SizeBytes: 2 << 30, SourceFormat: "qcow2", Sha256: strings.Repeat("ab", 32)}
 	event1 = &argonv1.Event{Id: "01E1", Time: created, Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "machine", SubjectName: "web", Reason: "machine-lost", Message: "its server is gone"}
 )
 
@@ -260,22 +249,6 @@ func (f *fakeAPI) Console(_ context.Context, s *connect.BidiStream[argonv1.Conso
 	}
 }
 
-func (f *fakeAPI) GetNetwork(context.Context, *argonv1.GetNetworkRequest) (*argonv1.GetNetworkResponse, error) {
-	return respond(&argonv1.GetNetworkResponse{Network: network1, Members: []*argonv1.NetworkMember{{Machine: "web", Addresses: []string{"10.7.0.2"}, Server: "s1"}}})
-}
-
-func (f *fakeAPI) ListNetworks(context.Context, *argonv1.ListNetworksRequest) (*argonv1.ListNetworksResponse, error) {
-	return respond(&argonv1.ListNetworksResponse{Networks: []*argonv1.NetworkView{network1}})
-}
-
-func (f *fakeAPI) GetFirewallRule(context.Context, *argonv1.GetFirewallRuleRequest) (*argonv1.GetFirewallRuleResponse, error) {
-	return respond(&argonv1.GetFirewallRuleResponse{Rule: rule1})
-}
-
-func (f *fakeAPI) ListFirewallRules(context.Context, *argonv1.ListFirewallRulesRequest) (*argonv1.ListFirewallRulesResponse, error) {
-	return respond(&argonv1.ListFirewallRulesResponse{Rules: []*argonv1.FirewallRuleView{rule1}})
-}
-
 func (f *fakeAPI) ListEvents(context.Context, *argonv1.ListEventsRequest) (*argonv1.ListEventsResponse, error) {
 	return respond(&argonv1.ListEventsResponse{Events: []*argonv1.Event{event1}})
 }
@@ -307,8 +280,7 @@ func serveFake(t *testing.T, f *fakeAPI) (dir string) {
 	mux.Handle(argonv1connect.NewSnapshotServiceHandler(f))
 	mux.Handle(argonv1connect.NewMachineServiceHandler(f))
 	mux.Handle(argonv1connect.NewNetworkServiceHandler(f))
-	mux.Handle(argonv1connect.NewFloatingIPServiceHandler(f))
-	mux.Handle(argonv1connect.NewFirewallServiceHandler(f))
+	mux.Handle(argonv1connect.NewResourceServiceHandler(f))
 	mux.Handle(argonv1connect.NewEventServiceHandler(f))
 	var protocols http.Protocols
 	protocols.SetUnencryptedHTTP2(true)

@@ -201,9 +201,9 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"UserSpec.groups":            nil,
 	"CreateUserRequest.password": nil,
 	// These fields need an encryption key or a certificate. TestNotifier applies them.
-	"CreateNotifierRequest.secret": nil,
-	"NotifierSpec.smtp_user":       nil,
-	"NotifierSpec.ca_pem":          nil,
+	"NotifierSpec.secret":    nil,
+	"NotifierSpec.smtp_user": nil,
+	"NotifierSpec.ca_pem":    nil,
 	// Only the share service sets these fields, so no document has a valid value.
 	"ServerMount.path":      nil,
 	"ServerMount.server_id": nil,

@@ -1,22 +1,9 @@
 package cli
 
 import (
-	"context"
 	"strings"
 	"testing"
-
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
-
-func (f *fakeAPI) CreateFirewallRule(_ context.Context, r *argonv1.CreateFirewallRuleRequest) (*argonv1.CreateFirewallRuleResponse, error) {
-	f.asked = append(f.asked, inOneLine(r))
-	return respond(&argonv1.CreateFirewallRuleResponse{Rule: rule1})
-}
-
-func (f *fakeAPI) SetFirewallRule(_ context.Context, r *argonv1.SetFirewallRuleRequest) (*argonv1.SetFirewallRuleResponse, error) {
-	f.asked = append(f.asked, inOneLine(r))
-	return respond(&argonv1.SetFirewallRuleResponse{Rule: rule1})
-}
 
 func inOneLine(m interface{ String() string }) string {
 	return strings.Join(strings.Fields(m.String()), " ")
@@ -39,9 +26,9 @@ func TestRuleFlags(t *testing.T) {
 		create + "--deny --protocol sctp":        "",
 		"firewall create x --deny":               "",
 		"firewall set x":                         "",
-		"firewall set x --out=false --from= ":    `name:"x" spec:{} update_mask:{paths:"from" paths:"egress"}`,
-		"firewall set x --deny --port 1-1":       `name:"x" spec:{action:FIREWALL_ACTION_DENY ports:{first:1 last:1}} update_mask:{paths:"ports" paths:"action"}`,
-		"firewall set x --allow --revision 5000": `name:"x" spec:{action:FIREWALL_ACTION_ALLOW} update_mask:{paths:"action"} revision:5000`,
+		"firewall set x --out=false --from= ":    `name:"x" spec:{} mask:spec.egress,spec.from`,
+		"firewall set x --deny --port 1-1":       `name:"x" spec:{action:FIREWALL_ACTION_DENY ports:{first:1 last:1}} mask:spec.action,spec.ports`,
+		"firewall set x --allow --revision 5000": `name:"x" spec:{action:FIREWALL_ACTION_ALLOW} mask:spec.action revision:5000`,
 	} {
 		f := &fakeAPI{}
 		r := runArgon(serveFake(t, f), "", strings.Fields(command)...)

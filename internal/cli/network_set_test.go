@@ -1,31 +1,22 @@
 package cli
 
 import (
-	"context"
-	"slices"
 	"strings"
 	"testing"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
-
-func (f *fakeAPI) SetNetwork(_ context.Context, r *argonv1.SetNetworkRequest) (*argonv1.SetNetworkResponse, error) {
-	slices.Sort(r.GetUpdateMask().GetPaths())
-	f.asked = append(f.asked, inOneLine(r))
-	return respond(&argonv1.SetNetworkResponse{Network: network1})
-}
 
 // A setting changes only if its flag is given, and the value "none" clears the setting.
 func TestNetworkSet(t *testing.T) {
 	for line, want := range map[string]string{
-		"set office --gateway 192.0.2.1":                        `name:"office" spec:{bridged:{gateway:"192.0.2.1"}} update_mask:{paths:"bridged.gateway"}`,
-		"set office --gateway none --range 192.0.2.7-192.0.2.9": `name:"office" spec:{bridged:{range:"192.0.2.7-192.0.2.9"}} update_mask:{paths:"bridged.gateway" paths:"bridged.range"}`,
-		"set office --bgp-peer 192.0.2.1 --bgp-as 64512":        `name:"office" spec:{bridged:{bgp_peer:{address:"192.0.2.1" as:64512 own_as:64512}}} update_mask:{paths:"bridged.bgp_peer.address" paths:"bridged.bgp_peer.as" paths:"bridged.bgp_peer.own_as"}`,
-		"set office --bgp-peer none":                            `name:"office" spec:{bridged:{}} update_mask:{paths:"bridged.bgp_peer"}`,
-		"rename shop store":                                     `name:"shop" new_name:"store"`,
+		"set office --gateway 192.0.2.1":                        `name:"office" spec:{bridged:{gateway:"192.0.2.1"}} mask:spec.bridged.gateway`,
+		"set office --gateway none --range 192.0.2.7-192.0.2.9": `name:"office" spec:{bridged:{range:"192.0.2.7-192.0.2.9"}} mask:spec.bridged.gateway,spec.bridged.range`,
+		"set office --bgp-peer 192.0.2.1 --bgp-as 64512":        `name:"office" spec:{bridged:{bgp_peer:{address:"192.0.2.1" as:64512 own_as:64512}}} mask:spec.bridged.bgp_peer.address,spec.bridged.bgp_peer.as,spec.bridged.bgp_peer.own_as`,
+		"set office --bgp-peer none":                            `name:"office" spec:{bridged:{}} mask:spec.bridged.bgp_peer`,
+		"rename shop store":                                     `name:"shop" spec:{} new_name:store`,
 		"set office":                                            "",
-		"set office --bgp-hops 2":                               `name:"office" spec:{bridged:{bgp_peer:{hops:2}}} update_mask:{paths:"bridged.bgp_peer.hops"}`,
+		"set office --bgp-hops 2":                               `name:"office" spec:{bridged:{bgp_peer:{hops:2}}} mask:spec.bridged.bgp_peer.hops`,
 		"set office --bgp-as AS64512":                           "",
 		"create office --bridge br0 --bgp-peer 192.0.2.1":       "",
 		"rename shop":                                           "",

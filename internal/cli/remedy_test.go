@@ -27,14 +27,14 @@ func TestRemediesAreValidCommands(t *testing.T) {
 	// KIND or KIND:ARGUMENT. An action without an entry is tested with a machine. A trailing "?"
 	// means that the suggestion names a command but omits its arguments.
 	targets := map[string]string{
-		"LIST":            "app checkpoint client disk floating-ip image machine network profile rule secret server token volume",
+		"LIST":            "app checkpoint client disk floating-ip image machine network profile firewall-rule secret server token volume",
 		"LIST_SNAPSHOTS":  "volume machine",
 		"SHOW":            "app checkpoint cluster cluster:settings machine network server volume",
 		"READ_HELP":       "app secret",
 		"CREATE":          "client cluster machine network network:range secret token",
 		"RUN_APP_IMAGE":   "app machine",
 		"UPDATE":          "floating-ip volume volume:replicas server:roles server:labels cluster:cpu cluster:max-unpacked-image cluster:balance-auto cluster:balance? volume:fewer-replicas? volume:storage? floating-ip:ports?",
-		"REMOVE":          "app client disk? rule server snapshot volume",
+		"REMOVE":          "app client disk? firewall-rule server snapshot volume",
 		"RESUME":          "machine cluster",
 		"CONFIRM_OFF":     "server",
 		"START":           "app machine",
@@ -98,7 +98,7 @@ func TestErrorLineHasRemedies(t *testing.T) {
 
 func TestRemedyDefaults(t *testing.T) {
 	for want, r := range map[string]*argonv1.Remedy{
-		"`argon firewall ls`":             {Action: argonv1.RemedyAction_REMEDY_ACTION_LIST, Kind: "rule"},
+		"`argon firewall ls`":             {Action: argonv1.RemedyAction_REMEDY_ACTION_LIST, Kind: "firewall-rule"},
 		"`argon snapshot rm VOLUME NAME`": {Action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, Kind: "snapshot"},
 		"--add-import-allow HOST:PORT`":   {Action: argonv1.RemedyAction_REMEDY_ACTION_ALLOW_IMPORT, Kind: "cluster"},
 	} {

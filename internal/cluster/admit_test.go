@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -74,7 +75,7 @@ func TestAdmissionWithNetworks(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
 	a := w.first()
-	err := a.member.Store().Networks.Create(t.Context(), &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
+	err := a.member.Store().Networks.Create(t.Context(), &catalogv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{w.prefix + "128/25"}}},
 	}})
 	if err != nil {

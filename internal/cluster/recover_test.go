@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
@@ -65,13 +66,13 @@ func TestRejoinWithNetworkAndFirewallRule(t *testing.T) {
 	w := newTestCluster(t)
 	a, b := w.first(), w.join()
 	w.waitVoters(a, a)
-	network := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
+	network := &catalogv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}},
 	}}
 	if err := a.member.Store().Networks.Create(t.Context(), network); err != nil {
 		t.Fatal(err)
 	}
-	rule := &argonv1.FirewallRule{Meta: &argonv1.Meta{Name: "closed"}, Spec: &argonv1.FirewallRuleSpec{NetworkId: network.GetMeta().GetId()}}
+	rule := &catalogv1.FirewallRule{Meta: &argonv1.Meta{Name: "closed"}, Spec: &argonv1.FirewallRuleSpec{NetworkId: network.GetMeta().GetId()}}
 	if err := a.member.Store().Firewall.Create(t.Context(), rule); err != nil {
 		t.Fatal(err)
 	}

@@ -130,7 +130,7 @@ func (o Options) change(ctx context.Context, actions []Action) (done, left []Act
 }
 
 func (o Options) commit(ctx context.Context, actions ...Action) error {
-	txn := o.Store.Txn()
+	txn := o.Store.TxnOn(actions[0].base).AllowRebinding()
 	for _, a := range actions {
 		for _, rec := range a.Create {
 			txn.Create(rec)
@@ -147,6 +147,9 @@ func (o Options) commit(ctx context.Context, actions ...Action) error {
 		}
 		for _, rec := range a.Delete {
 			txn.Delete(rec)
+		}
+		if a.serialize {
+			txn.Serialize(a.base.Revision)
 		}
 		for id, revision := range a.lostServers {
 			txn.WhileLost(id, revision)

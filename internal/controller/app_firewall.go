@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -57,7 +58,7 @@ func pendingID(m *argonv1.Machine) string {
 
 // candidateRules returns the rules that can name an instance: the rules in its networks, and all rules of its
 // project, because the instance may return to a network that it has left.
-func candidateRules(st *catalog.State, m *argonv1.Machine) []*argonv1.FirewallRule {
+func candidateRules(st *catalog.State, m *argonv1.Machine) []*catalogv1.FirewallRule {
 	st = st.InProjectOf(m)
 	rules := slices.Collect(st.Firewall.InProject())
 	for _, id := range record.NetworksOf(m.GetSpec()) {

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -22,7 +23,7 @@ func testRecreatedInstance(t *testing.T, ruleNetwork string) {
 	r.advance(time.Minute)
 	oldID := catalog.Named(&r.Machines, "web-3").GetMeta().GetId()
 	spec := &argonv1.FirewallRuleSpec{NetworkId: ruleNetwork, To: []*argonv1.FirewallPeer{record.MachinePeer(oldID)}}
-	r.Firewall.Put("deny", &argonv1.FirewallRule{Meta: meta("deny"), Spec: spec})
+	r.Firewall.Put("deny", &catalogv1.FirewallRule{Meta: meta("deny"), Spec: spec})
 	for _, count := range []uint32{2, 3} {
 		r.set(func(app *argonv1.App) { app.Spec.Instances = count })
 		r.advance(time.Minute)
@@ -37,7 +38,7 @@ func TestRuleFollowsAnAppThatBecomesASingletonAndBack(t *testing.T) {
 	r := newAppCluster(t, webApp(), "a")
 	r.advance(time.Minute)
 	to := []*argonv1.FirewallPeer{record.MachinePeer(catalog.Named(&r.Machines, "web-1").GetMeta().GetId())}
-	r.Firewall.Put("deny", &argonv1.FirewallRule{Meta: meta("deny"), Spec: &argonv1.FirewallRuleSpec{To: to}})
+	r.Firewall.Put("deny", &catalogv1.FirewallRule{Meta: meta("deny"), Spec: &argonv1.FirewallRuleSpec{To: to}})
 	for _, name := range []string{"web", "web-1"} {
 		r.set(func(app *argonv1.App) { app.Spec.Instances, app.Spec.Singleton = 0, false })
 		r.advance(time.Minute)
@@ -52,7 +53,7 @@ func TestRuleFollowsAnAppThatBecomesASingletonAndBack(t *testing.T) {
 func TestRuleAppliesToAFormerSingleton(t *testing.T) {
 	r := newAppCluster(t, webApp(), "a")
 	to := []*argonv1.FirewallPeer{record.MachinePeer(record.PendingInstance("g", "web"))}
-	r.Firewall.Put("deny", &argonv1.FirewallRule{Meta: meta("deny"), Spec: &argonv1.FirewallRuleSpec{To: to}})
+	r.Firewall.Put("deny", &catalogv1.FirewallRule{Meta: meta("deny"), Spec: &argonv1.FirewallRuleSpec{To: to}})
 	r.settle()
 	if to = r.Firewall.Get("deny").GetSpec().GetTo(); !record.MatchesPeers(to, catalog.Named(&r.Machines, "web-1")) {
 		t.Errorf("the rule names %v, want the first instance", to)
@@ -77,7 +78,7 @@ func TestUpdateStartsNoInstanceThatEscapesARule(t *testing.T) {
 				"whole network": subnet("10.7.0.0/16"),
 			}[name]
 			spec := &argonv1.FirewallRuleSpec{NetworkId: "default", From: []*argonv1.FirewallPeer{peer}}
-			r.Firewall.Put("deny", &argonv1.FirewallRule{Meta: meta("deny"), Spec: spec})
+			r.Firewall.Put("deny", &catalogv1.FirewallRule{Meta: meta("deny"), Spec: spec})
 			r.Apps.Put("g", updated(r.Apps.Get("g"), "new"))
 			r.Relink()
 			r.advance(time.Minute)

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -35,9 +36,9 @@ func updated(app *argonv1.App, command string) *argonv1.App {
 	return app
 }
 
-func overlay(name string) *argonv1.Network {
+func overlay(name string) *catalogv1.Network {
 	kind := &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}}
-	return &argonv1.Network{Meta: meta(name), Spec: &argonv1.NetworkSpec{Kind: kind}}
+	return &catalogv1.Network{Meta: meta(name), Spec: &argonv1.NetworkSpec{Kind: kind}}
 }
 
 // appCluster simulates a cluster with one app and agents that follow their assignments.

@@ -130,7 +130,7 @@ func (p *Planner) rollBack(app *argonv1.App, failure *argonv1.FailedUpdate) erro
 		return err
 	}
 	p.act(Action{
-		Why: fmt.Sprintf("app %s %s", app.GetMeta().GetName(), message), Put: records,
+		Why: fmt.Sprintf("app %s %s", app.GetMeta().GetName(), message), Put: records, serialize: true,
 		Events: []*argonv1.Event{record.AppEvent(app, argonv1.Severity_SEVERITY_ERROR, "app-rolled-back", message)},
 	})
 	return nil

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -22,9 +23,9 @@ func (p *Planner) floatingIPs(st *catalog.State) {
 	}
 }
 
-func (p *Planner) floatingIP(st *catalog.State, a *argonv1.FloatingIP) {
+func (p *Planner) floatingIP(st *catalog.State, a *catalogv1.FloatingIP) {
 	next, name := proto.CloneOf(a), a.GetMeta().GetName()
-	next.PendingReleases = slices.DeleteFunc(next.PendingReleases, func(r *argonv1.FloatingIPRelease) bool { return p.fenced(st, r) })
+	next.PendingReleases = slices.DeleteFunc(next.PendingReleases, func(r *catalogv1.FloatingIPRelease) bool { return p.fenced(st, r) })
 	switch left := len(next.GetPendingReleases()); {
 	case left == 0 && a.GetRemoving():
 		p.act(Action{Why: "floating IP " + name + " removed", Delete: []proto.Message{a}})
@@ -37,7 +38,7 @@ func (p *Planner) floatingIP(st *catalog.State, a *argonv1.FloatingIP) {
 // server without a lease answers only under the permit of the earlier target, and that machine
 // leaves the server only when its permit has ended or an operator has confirmed that the server is
 // off. A removed server counts as confirmed.
-func (p *Planner) fenced(st *catalog.State, r *argonv1.FloatingIPRelease) bool {
+func (p *Planner) fenced(st *catalog.State, r *catalogv1.FloatingIPRelease) bool {
 	id, on := r.GetServerId(), st.Machines.Get(r.GetMachineId()).GetAssignment()
 	_, unknown := st.Damaged[catalog.Ref{Kind: catalog.KindMachine, ID: r.GetMachineId()}]
 	mayRun := unknown || on.GetServerId() == id || on.GetFormerServerId() == id

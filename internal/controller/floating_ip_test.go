@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -31,8 +32,8 @@ func TestPendingRelease(t *testing.T) {
 		for _, removing := range []bool{false, true} {
 			f := newFixture("a", "b")
 			tt.change(f, f.machine("m", "a", run, running))
-			f.FloatingIPs.Put("site", &argonv1.FloatingIP{
-				Meta: meta("site"), Removing: removing, PendingReleases: []*argonv1.FloatingIPRelease{{ServerId: "a", MachineId: "m"}},
+			f.FloatingIPs.Put("site", &catalogv1.FloatingIP{
+				Meta: meta("site"), Removing: removing, PendingReleases: []*catalogv1.FloatingIPRelease{{ServerId: "a", MachineId: "m"}},
 			})
 			released := false
 			for _, a := range f.plan(time.Minute) {
@@ -42,7 +43,7 @@ func TestPendingRelease(t *testing.T) {
 				if _, guarded := a.lostServers["a"]; !guarded {
 					t.Errorf("%s: the action would commit after the server has returned", tt.name)
 				}
-				if released = true; removing != (len(a.Delete) == 1) || !removing && len(a.Put[0].(*argonv1.FloatingIP).GetPendingReleases()) > 0 {
+				if released = true; removing != (len(a.Delete) == 1) || !removing && len(a.Put[0].(*catalogv1.FloatingIP).GetPendingReleases()) > 0 {
 					t.Errorf("%s, removing = %t: action = %+v", tt.name, removing, a)
 				}
 			}
@@ -56,12 +57,12 @@ func TestPendingRelease(t *testing.T) {
 func TestDeletedMachineLeavesItsFloatingIP(t *testing.T) {
 	f := newFixture("a")
 	f.machine("m", "", argonv1.DesiredState_DESIRED_STATE_REMOVED, argonv1.MachineState_MACHINE_STATE_STOPPED)
-	f.FloatingIPs.Put("site", &argonv1.FloatingIP{
+	f.FloatingIPs.Put("site", &catalogv1.FloatingIP{
 		Meta: meta("site"), Spec: &argonv1.FloatingIPSpec{To: &argonv1.FloatingIPTarget{MachineId: "m"}},
 	})
 	deletion := f.plan(0)[0]
 	if len(deletion.Delete) != 1 || len(deletion.Put) != 1 ||
-		deletion.Put[0].(*argonv1.FloatingIP).GetSpec().GetTo().GetMachineId() != "" {
+		deletion.Put[0].(*catalogv1.FloatingIP).GetSpec().GetTo().GetMachineId() != "" {
 		t.Errorf("action = %+v, want it to delete the machine and to unassign the floating IP", deletion)
 	}
 }

@@ -41,6 +41,10 @@ type Action struct {
 	subject catalog.Ref
 	// replaced is the former record of an instance in Put whose addresses may have changed.
 	replaced *argonv1.Machine
+	// base is the state that the plan began with.
+	base *catalog.State
+	// serialize is set if the action needs catalog.Txn.Serialize.
+	serialize bool
 	// lostServers holds the servers that must still be lost when the action is committed.
 	lostServers lostServers
 }

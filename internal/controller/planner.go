@@ -28,6 +28,8 @@ import (
 // A planning rule with any other dependency must declare it in one of these ways.
 // TestIncrementalPlansMissNothing and the periodic checks in Run detect omissions.
 type Planner struct {
+	// base is the state that the current plan began with.
+	base *catalog.State
 	// These fields describe the controller pass in progress: the record that is being planned, the
 	// inputs, and the actions so far. The catalog state st already includes the effects of those
 	// actions. Capacity that one placement takes is therefore unavailable to the next.
@@ -94,7 +96,7 @@ func (p *Planner) Plan(st *catalog.State, changes catalog.Changes, now time.Time
 func (p *Planner) plan(st *catalog.State, changes catalog.Changes, now time.Time, seen Observation) {
 	todo := p.queue.next(st, changes, now, seen)
 	p.now, p.seen, p.actions, p.assumed = now, seen, nil, assumptions{}
-	p.st = st.Clone()
+	p.base, p.st = st, st.Clone()
 	if todo.reset {
 		p.scrubQueue.Clear()
 		p.ledger = placement.NewLedger(p.st)
@@ -157,6 +159,7 @@ func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T]
 }
 
 func (p *Planner) act(a Action) {
+	a.base = p.base
 	a.subject, a.lostServers = p.subject, p.assumed.of(a)
 	p.actions = append(p.actions, a)
 }

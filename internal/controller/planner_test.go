@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -356,7 +357,7 @@ func (f fixture) carry(a Action) (changed []catalog.Ref) {
 			f.Checkpoints.Put(r.GetMeta().GetId(), r)
 		case *argonv1.App:
 			f.Apps.Put(r.GetMeta().GetId(), r)
-		case *argonv1.FirewallRule:
+		case *catalogv1.FirewallRule:
 			f.Firewall.Put(r.GetMeta().GetId(), r)
 		}
 		changed = append(changed, refOf(r))
@@ -407,7 +408,7 @@ func refOf(r proto.Message) catalog.Ref {
 		return catalog.Ref{Kind: catalog.KindProject, ID: id}
 	case *argonv1.Secret:
 		return catalog.Ref{Kind: catalog.KindSecret, ID: id}
-	case *argonv1.FirewallRule:
+	case *catalogv1.FirewallRule:
 		return catalog.Ref{Kind: catalog.KindFirewallRule, ID: id}
 	}
 	panic(fmt.Sprintf("unexpected record type %T", r))

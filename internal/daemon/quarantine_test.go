@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 )
 
 // One machine makes every leader panic, and another makes every leader hang. Both are quarantined
@@ -38,9 +39,9 @@ func TestFailoverDespiteBadRecords(t *testing.T) {
 		}
 	}))
 	defer webhook.Close()
-	callUntil(t, first.Notifiers.CreateNotifier, &argonv1.CreateNotifierRequest{
-		Name: "ops", Spec: &argonv1.NotifierSpec{WebhookUrl: webhook.URL, Delay: durationpb.New(0)},
-	}, anyResponse)
+	callUntil(t, first.Resources.CreateResource, &argonv1.CreateResourceRequest{Resource: schema.Wrap(&argonv1.Notifier{
+		Meta: &argonv1.Meta{Name: "ops"}, Spec: &argonv1.NotifierSpec{WebhookUrl: webhook.URL, Delay: durationpb.New(0)},
+	})}, anyResponse)
 	create("good", "s2")
 	await("good", runningOn("s2"))
 

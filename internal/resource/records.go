@@ -19,13 +19,6 @@ func ByName[R comparable](records *catalog.Records[R], name string) (R, bool) {
 	return r, r != none
 }
 
-func OldestServer(st *catalog.State) *argonv1.Server {
-	for s := range st.Servers.Values() {
-		return s
-	}
-	return nil
-}
-
 // IsKnownEnum reports whether this binary knows the enum value.
 func IsKnownEnum(e protoreflect.Enum) bool {
 	return e.Descriptor().Values().ByNumber(e.Number()) != nil
@@ -68,7 +61,3 @@ func IsConnected(st *catalog.State, v *argonv1.Volume) bool {
 	a := v.GetAttachment()
 	return a.GetConnected() && placement.Alive(st, a.GetServerId())
 }
-
-// GuardAppSpecs makes a transaction conflict with every concurrent change to an app's spec. All such
-// changes write the oldest server's record, as do the transactions that publish a machine's ports.
-func GuardAppSpecs(st *catalog.State, txn *catalog.Txn) { txn.Touch(OldestServer(st)) }

@@ -56,8 +56,7 @@ type fixture struct {
 	volumes     argonv1connect.VolumeServiceClient
 	machines    argonv1connect.MachineServiceClient
 	networks    argonv1connect.NetworkServiceClient
-	floatingIPs argonv1connect.FloatingIPServiceClient
-	firewall    argonv1connect.FirewallServiceClient
+	client      *client.Client // only for the standard methods
 	snaps       argonv1connect.SnapshotServiceClient
 	checkpoints argonv1connect.CheckpointServiceClient
 	events      argonv1connect.EventServiceClient
@@ -203,8 +202,7 @@ func (w *fixture) serve(h http.Handler) {
 	w.volumes = argonv1connect.NewVolumeServiceClient(c, s.URL)
 	w.machines = argonv1connect.NewMachineServiceClient(c, s.URL)
 	w.networks = argonv1connect.NewNetworkServiceClient(c, s.URL)
-	w.floatingIPs = argonv1connect.NewFloatingIPServiceClient(c, s.URL)
-	w.firewall = argonv1connect.NewFirewallServiceClient(c, s.URL)
+	w.client = &client.Client{Resources: argonv1connect.NewResourceServiceClient(c, s.URL)}
 	w.snaps = argonv1connect.NewSnapshotServiceClient(c, s.URL)
 	w.checkpoints = argonv1connect.NewCheckpointServiceClient(c, s.URL)
 	w.events = argonv1connect.NewEventServiceClient(c, s.URL)

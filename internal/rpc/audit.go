@@ -31,7 +31,7 @@ import (
 
 // This file writes the audit log. Requests and error messages may contain secrets, so an audit
 // entry includes neither. It records only the name of the object that the request refers to, the
-// reason code of a failure, the settings that decide who has access, and the redacted result of a
+// reason code of a failure, the settings that control access, and the redacted result of a
 // standard method.
 
 // auditTimeout bounds how long a call waits for its audit entry to be written to the catalog. The

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -537,7 +538,7 @@ func TestCopiesInBridgedNetworkKeepDenyRuleByAddress(t *testing.T) {
 	}
 	covers("copy")
 	covers("clone")
-	shop.ok("RemoveFirewallRule", `{"name": "by-address"}`)
+	shop.ok("DeleteFirewallRule", `{"name": "by-address"}`)
 	w.run(shop, "RestoreBackup", `{"name": "machine/db", "newName": "later"}`)
 	covers("later")
 }
@@ -550,7 +551,7 @@ func TestRestoreCoversRulesOfOtherMachines(t *testing.T) {
 	w.addRule(shop, "by-name", "default", "DENY", `, "egress": true, "to": [{"machineId": "db"}]`)
 	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
 	w.drop("db")
-	shop.ok("RemoveFirewallRule", `{"name": "by-name"}`)
+	shop.ok("DeleteFirewallRule", `{"name": "by-name"}`)
 	w.run(shop, "RestoreBackup", `{"name": "machine/db"}`)
 	w.expectRules("shop", "guest", "deny")
 	w.expectRules("shop", "db", "deny")
@@ -560,7 +561,7 @@ func TestRestoreCoversRulesOfOtherMachines(t *testing.T) {
 	w.run(shop, "RestoreBackup", `{"name": "machine/db", "newName": "copy"}`)
 	shop.ok("CopyMachine", `{"name": "db", "copy": "clone", "stopped": true}`)
 	for _, name := range []string{"copy", "clone"} {
-		if rule := shop.ok("GetFirewallRule", `{"name": "by-address"}`); !rule.has(w.machineNamed(name).GetMeta().GetId()) {
+		if rule := shop.ok("GetFirewallRule", `{"name": "by-address"}`); !regexp.MustCompile(`"machineId":\s*"` + name + `"`).MatchString(string(rule)) {
 			t.Errorf("got %s, want a rule that covers the %s", rule, name)
 		}
 	}

@@ -21,14 +21,14 @@ func TestBridgedNetworks(t *testing.T) {
 		})
 		w.must(err)
 	}
-	create := func(name, bridge string) (*argonv1.NetworkView, error) {
-		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: &argonv1.NetworkSpec{
+	create := func(name, bridge string) (*argonv1.Network, error) {
+		res, err := createResource[*argonv1.Network](w, name, &argonv1.NetworkSpec{
 			Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: bridge}},
-		}})
-		return res.GetNetwork(), err
+		})
+		return res, err
 	}
 	office, err := create("office", "br0")
-	if w.must(err); len(office.GetUnavailableServers()) != 1 || office.GetUnavailableServers()[0] != "b" {
+	if w.must(err); len(office.GetStatus().GetUnavailableServers()) != 1 || office.GetStatus().GetUnavailableServers()[0] != "b" {
 		t.Errorf("network without a bridge on server b: %v", office)
 	}
 	for _, tc := range []struct {
@@ -79,12 +79,12 @@ func (w *fixture) testManagedAddresses() {
 		w.must(err)
 	}
 	create := func(subnet, span, gateway string) error {
-		_, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "lab", Spec: &argonv1.NetworkSpec{
+		_, err := createResource[*argonv1.Network](w, "lab", &argonv1.NetworkSpec{
 			Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br1", Subnets: strings.Fields(subnet), Range: span, Gateway: gateway}},
-		}})
+		})
 		return err
 	}
-	_, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "shop", Spec: overlay("10.7.0.0/16")})
+	_, err := createResource[*argonv1.Network](w, "shop", overlay("10.7.0.0/16"))
 	w.must(err)
 	const subnet, span = "192.0.2.0/24", "192.0.2.100-192.0.2.101"
 	for _, tc := range []struct {
@@ -109,7 +109,7 @@ func (w *fixture) testManagedAddresses() {
 			w.t.Errorf("%s, %s, %s: %v, want %v", tc.subnet, tc.span, tc.gateway, err, tc.want)
 		}
 	}
-	if _, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "more", Spec: overlay("192.0.0.0/16")}); reasonOf(err) != resource.ReasonInUse {
+	if _, err := createResource[*argonv1.Network](w, "more", overlay("192.0.0.0/16")); reasonOf(err) != resource.ReasonInUse {
 		w.t.Errorf("overlay that overlaps the bridged network: %v", err)
 	}
 	for i, tc := range []struct {
@@ -151,9 +151,8 @@ func TestNICs(t *testing.T) {
 		})
 		w.must(err)
 	}
-	create := func(name string, lan *argonv1.Bridged) (*argonv1.NetworkView, error) {
-		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lan}}})
-		return res.GetNetwork(), err
+	create := func(name string, lan *argonv1.Bridged) (*argonv1.Network, error) {
+		return createResource[*argonv1.Network](w, name, &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lan}})
 	}
 	refused := func(lan *argonv1.Bridged, want argonv1.ErrorReason, says string) {
 		t.Helper()
@@ -170,13 +169,13 @@ func TestNICs(t *testing.T) {
 		refused(&argonv1.Bridged{Bridge: "eth0", Nic: true, BgpPeer: peer}, resource.ReasonInvalid, says)
 	}
 	office, err := create("office", &argonv1.Bridged{Bridge: "eth0", Nic: true})
-	if w.must(err); strings.Join(office.GetUnavailableServers(), " ") != "a b" || strings.Join(office.GetProblems(), " ") != "b: cut off" {
+	if w.must(err); strings.Join(office.GetStatus().GetUnavailableServers(), " ") != "a b" || strings.Join(office.GetStatus().GetProblems(), " ") != "b: cut off" {
 		t.Errorf("before the servers have created their bridges: %v", office)
 	}
 	_, err = w.store.Servers.Update(t.Context(), "A", func(s *argonv1.Server) error { record.SetCapability(s, record.CapVLANs, true); return nil })
 	w.must(err)
 	phones, err := create("phones", &argonv1.Bridged{Bridge: "eth0", Vlan: 20})
-	if w.must(err); strings.Join(phones.GetUnavailableServers(), " ") != "b" || !strings.Contains(strings.Join(phones.GetProblems(), " "), "b: its kernel does not support VLANs") {
+	if w.must(err); strings.Join(phones.GetStatus().GetUnavailableServers(), " ") != "b" || !strings.Contains(strings.Join(phones.GetStatus().GetProblems(), " "), "b: its kernel does not support VLANs") {
 		t.Errorf("VLAN that server b does not support: %v", phones)
 	}
 	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, resource.ReasonInUse, "network phones")

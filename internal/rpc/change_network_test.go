@@ -4,9 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/types/known/fieldmaskpb"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -26,7 +25,7 @@ func TestSetNetwork(t *testing.T) {
 		Bridge: "br1", Subnets: []string{"192.0.2.0/24"}, Range: "192.0.2.100-192.0.2.110", Gateway: "192.0.2.1",
 		BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1", As: 64512, OwnAs: 64512, Password: "secret"},
 	}
-	res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "lab", Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lab}}})
+	res, err := createResource[*argonv1.Network](w, "lab", &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: lab}})
 	if w.must(err); strings.Contains(res.String(), "secret") {
 		t.Errorf("response leaks the BGP password: %v", res)
 	}
@@ -51,21 +50,19 @@ func TestSetNetwork(t *testing.T) {
 		{"gateway is a machine's address", "lab", &argonv1.Bridged{Gateway: "192.0.2.20"}, "bridged.gateway", resource.ReasonInUse, "machine low has 192.0.2.20"},
 		{"gateway is a floating IP", "lab", &argonv1.Bridged{Gateway: "192.0.2.50"}, "bridged.gateway", resource.ReasonInUse, "floating-ip near has address 192.0.2.50"},
 		{"remove a BGP peer that a floating IP needs", "lab", nil, "bridged.bgp_peer", resource.ReasonInUse, "floating-ip far"},
-		{"no AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1"}}, "bridged.bgp_peer", resource.ReasonInvalid, "specify the AS numbers"},
+		{"no AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "192.0.2.1"}}, "bridged.bgp_peer", resource.ReasonInvalid, "bgp_peer.as: value is required"},
 		{"change the bridge", "lab", &argonv1.Bridged{Bridge: "br0"}, "bridged.bridge", resource.ReasonInvalid, "cannot be changed"},
 		{"not a bridged network", "shop", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", resource.ReasonInvalid, "--bridge"},
-		{"externally managed addresses", "office", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", resource.ReasonInvalid, "from outside the cluster"},
+		{"externally managed addresses", "office", &argonv1.Bridged{Gateway: "192.0.2.1"}, "bridged.gateway", resource.ReasonInvalid, "requires a subnet"},
 		{"unknown network", "none", nil, "bridged.gateway", resource.ReasonNotFound, "none"},
 		{"extend the range", "lab", &argonv1.Bridged{Range: "192.0.2.90-192.0.2.120"}, "bridged.range", 0, ""},
 		{"password too long", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Password: strings.Repeat("x", 81)}}, "bridged.bgp_peer.password", resource.ReasonInvalid, "80 bytes"},
-		{"too many hops", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Hops: 256}}, "bridged.bgp_peer.hops", resource.ReasonInvalid, "255 hops"},
+		{"too many hops", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Hops: 256}}, "bridged.bgp_peer.hops", resource.ReasonInvalid, "255"},
 		{"change the peer address", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{Address: "2001:db8::1"}}, "bridged.bgp_peer.address", 0, ""},
 		{"change the AS", "lab", &argonv1.Bridged{BgpPeer: &argonv1.BgpPeer{As: 64513}}, "bridged.bgp_peer.as", 0, ""},
 		{"no gateway", "lab", nil, "bridged.gateway", 0, ""},
 	} {
-		_, err := call(t, w.networks.SetNetwork, &argonv1.SetNetworkRequest{
-			Name: tc.network, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: tc.lan}}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{tc.paths}},
-		})
+		_, err := updateSpec[*argonv1.Network](w, tc.network, 0, &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: tc.lan}}, tc.paths)
 		if reasonOf(err) != tc.want || err != nil && !strings.Contains(err.Error(), tc.says) {
 			t.Errorf("%s: %v, want %v, %q", tc.what, err, tc.want, tc.says)
 		}
@@ -83,7 +80,7 @@ func TestRenameNetwork(t *testing.T) {
 	w := newFixture(t)
 	w.createTestNetworks("web@shop")
 	rename := func(from, to string) error {
-		_, err := call(t, w.networks.SetNetwork, &argonv1.SetNetworkRequest{Name: from, NewName: to})
+		_, err := client.Rename[*argonv1.Network](w.t.Context(), w.client, from, to)
 		return err
 	}
 	for to, want := range map[string]argonv1.ErrorReason{"office": resource.ReasonExists, "user": resource.ReasonInvalid, "a b": resource.ReasonInvalid} {
@@ -93,14 +90,14 @@ func TestRenameNetwork(t *testing.T) {
 	}
 	w.must(rename("shop", "shop"))
 	w.must(rename("shop", "store"))
-	res, err := call(t, w.networks.GetNetwork, &argonv1.GetNetworkRequest{Name: "store"})
-	if err != nil || len(res.GetMembers()) != 1 {
-		t.Errorf("members after rename: %v, %v", res.GetMembers(), err)
+	res, err := client.Get[*argonv1.Network](w.t.Context(), w.client, "store")
+	if err != nil || len(res.GetStatus().GetMembers()) != 1 {
+		t.Errorf("members after rename: %v, %v", res.GetStatus().GetMembers(), err)
 	}
 	if err := rename("shop", "other"); reasonOf(err) != resource.ReasonNotFound {
 		t.Errorf("rename by the old name: %v", err)
 	}
-	_, err = call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "shop"})
+	_, err = createResource[*argonv1.Network](w, "shop", &argonv1.NetworkSpec{})
 	w.must(err)
 	w.must(rename("shop", "third"))
 }

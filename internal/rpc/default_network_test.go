@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -48,11 +49,11 @@ func TestFirstNetwork(t *testing.T) {
 					t.Errorf("machine %s has the interfaces %v", name, is)
 				}
 			}
-			list, err := call(t, w.networks.ListNetworks, &argonv1.ListNetworksRequest{})
+			list, err := client.List[*argonv1.Network](w.t.Context(), w.client, "", nil)
 			w.must(err)
 			got := ""
-			for _, n := range list.GetNetworks() {
-				got += n.GetNetwork().GetSpec().GetOverlay().GetSubnets()[0]
+			for _, n := range list {
+				got += n.GetSpec().GetOverlay().GetSubnets()[0]
 			}
 			if got != test.want {
 				t.Errorf("initial subnet = %q, want %q", got, test.want)

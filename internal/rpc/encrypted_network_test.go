@@ -25,9 +25,9 @@ func TestEncryptedNetworks(t *testing.T) {
 	create := func(asked *bool) (bool, error) {
 		n++
 		spec := &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Encrypted: asked}}}
-		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "n" + strings.Repeat("n", n), Spec: spec})
-		encrypted := res.GetNetwork().GetNetwork().GetSpec().GetOverlay().GetEncrypted()
-		if warnings := res.GetNetwork().GetWarnings(); err == nil && encrypted != (len(warnings) == 0) {
+		res, err := createResource[*argonv1.Network](w, "n"+strings.Repeat("n", n), spec)
+		encrypted := res.GetSpec().GetOverlay().GetEncrypted()
+		if warnings := res.GetStatus().GetWarnings(); err == nil && encrypted != (len(warnings) == 0) {
 			t.Errorf("encrypted=%v with warnings %q", encrypted, warnings)
 		}
 		return encrypted, err

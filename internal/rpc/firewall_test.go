@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/types/known/fieldmaskpb"
-
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -42,7 +42,7 @@ func newFirewallFixture(t *testing.T) *fixture {
 	})
 	w.must(err)
 	for name, spec := range map[string]*argonv1.NetworkSpec{"shop": overlay("10.7.0.0/24"), "office": {Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}} {
-		_, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: spec})
+		_, err := createResource[*argonv1.Network](w, name, spec)
 		w.must(err)
 	}
 	for name, network := range map[string]string{"web": "shop", "db": "shop", "desk": "office", "alone": ""} {
@@ -52,19 +52,20 @@ func newFirewallFixture(t *testing.T) *fixture {
 	return w
 }
 
-func (w *fixture) createRule(name string, s *argonv1.FirewallRuleSpec) (*argonv1.FirewallRuleView, error) {
-	res, err := call(w.t, w.firewall.CreateFirewallRule, &argonv1.CreateFirewallRuleRequest{Name: name, Spec: s})
-	return res.GetRule(), err
+func (w *fixture) createRule(name string, s *argonv1.FirewallRuleSpec) (*argonv1.FirewallRule, error) {
+	return createResource[*argonv1.FirewallRule](w, name, s)
 }
 
-// order lists the rules in evaluation order.
+// order lists the rules of a network with their priorities.
 func (w *fixture) order(network string) string {
 	w.t.Helper()
-	res, err := call(w.t, w.firewall.ListFirewallRules, &argonv1.ListFirewallRulesRequest{Network: network})
+	res, err := client.List[*argonv1.FirewallRule](w.t.Context(), w.client, "", nil)
 	w.must(err)
 	var list []string
-	for _, v := range res.GetRules() {
-		list = append(list, fmt.Sprint(v.GetRule().GetMeta().GetName(), v.GetRule().GetSpec().GetPriority()))
+	for _, v := range res {
+		if v.GetSpec().GetNetworkId() == network {
+			list = append(list, fmt.Sprint(v.GetMeta().GetName(), v.GetSpec().GetPriority()))
+		}
 	}
 	return strings.Join(list, " ")
 }
@@ -75,15 +76,14 @@ func TestFirewallRules(t *testing.T) {
 	w.must(err)
 	app, err := w.createRule("app", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allows, To: peerList{machinePeer("db")}, From: peerList{labelPeer("role=app"), subnetPeer("192.0.2.7")}})
 	w.must(err)
-	if got := fmt.Sprint(app.GetNetwork(), app.GetFrom(), app.GetTo(), app.GetMachines()); got != "shop[label:role=app 192.0.2.7/32] [db] [db]" {
+	if got := fmt.Sprint(app.GetSpec().GetNetworkId(), app.GetStatus().GetFrom(), app.GetStatus().GetTo(), app.GetStatus().GetMachines()); got != "shop[label:role=app 192.0.2.7/32] [db] [db]" {
 		t.Errorf("rule view = %s", got)
 	}
-	if idle := app.GetInactiveReasons(); len(idle) != 1 || !strings.Contains(idle[0], "rule last") {
+	if idle := app.GetStatus().GetInactiveReasons(); len(idle) != 1 || !strings.Contains(idle[0], "rule last") {
 		t.Errorf("inactive reasons for a shadowed rule = %q", idle)
 	}
-	set := func(name string, spec *argonv1.FirewallRuleSpec, paths ...string) (*argonv1.FirewallRuleView, error) {
-		res, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: name, Spec: spec, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}})
-		return res.GetRule(), err
+	set := func(name string, spec *argonv1.FirewallRuleSpec, paths ...string) (*argonv1.FirewallRule, error) {
+		return updateSpec[*argonv1.FirewallRule](w, name, 0, spec, paths...)
 	}
 	if _, err := set("app", &argonv1.FirewallRuleSpec{Priority: 10}, "priority"); reasonOf(err) != resource.ReasonInUse {
 		t.Errorf("duplicate priority: %v", err)
@@ -93,37 +93,37 @@ func TestFirewallRules(t *testing.T) {
 	}
 	app, err = set("app", &argonv1.FirewallRuleSpec{Priority: 5, From: peerList{labelPeer("role=app")}}, "priority", "from")
 	w.must(err)
-	if idle := app.GetInactiveReasons(); w.order("shop") != "app5 last10" || w.order("office") != "" || len(idle) != 1 || !strings.Contains(idle[0], "label:role=app") {
-		t.Errorf("rule order %s; inactive reasons for an unused label: %q", w.order(""), idle)
+	if idle := app.GetStatus().GetInactiveReasons(); w.order("shop") != "app5 last10" || w.order("office") != "" || len(idle) != 1 || !strings.Contains(idle[0], "label:role=app") {
+		t.Errorf("rule order %s; inactive reasons for an unused label: %q", w.order("shop"), idle)
 	}
 	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", Labels: map[string]string{"role": "app"}})
 	w.must(err)
-	shown, err := call(t, w.firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: "app"})
-	if w.must(err); len(shown.GetRule().GetInactiveReasons()) > 0 {
-		t.Errorf("inactive reasons for a label that web has: %q", shown.GetRule().GetInactiveReasons())
+	shown, err := client.Get[*argonv1.FirewallRule](w.t.Context(), w.client, "app")
+	if w.must(err); len(shown.GetStatus().GetInactiveReasons()) > 0 {
+		t.Errorf("inactive reasons for a label that web has: %q", shown.GetStatus().GetInactiveReasons())
 	}
-	if _, err := call(t, w.firewall.SetFirewallRule, &argonv1.SetFirewallRuleRequest{Name: "app", Revision: 1}); reasonOf(err) != resource.ReasonConflict {
+	if _, err := updateSpec[*argonv1.FirewallRule](w, "app", 1, &argonv1.FirewallRuleSpec{}); reasonOf(err) != resource.ReasonConflict {
 		t.Errorf("update with a stale revision: %v", err)
 	}
 
 	w.deleteMachine("db")
 	app, err = set("app", &argonv1.FirewallRuleSpec{Ports: []*argonv1.PortRange{{First: 80}}}, "ports")
-	if w.must(err); len(app.GetMachines()) > 0 || len(app.GetInactiveReasons()) == 0 {
-		t.Errorf("rule for a removed machine matches %v; inactive reasons: %q", app.GetMachines(), app.GetInactiveReasons())
+	if w.must(err); len(app.GetStatus().GetMachines()) > 0 || len(app.GetStatus().GetInactiveReasons()) == 0 {
+		t.Errorf("rule for a removed machine matches %v; inactive reasons: %q", app.GetStatus().GetMachines(), app.GetStatus().GetInactiveReasons())
 	}
 	w.deleteMachine("web")
-	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "shop"})
+	err = client.Delete[*argonv1.Network](w.t.Context(), w.client, "shop")
 	if reasonOf(err) != resource.ReasonInUse || !strings.Contains(err.Error(), "firewall rules app, last") {
 		t.Errorf("removing a network with rules: %v", err)
 	}
 	for _, name := range []string{"app", "last"} {
-		_, err := call(t, w.firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: name})
+		err := client.Delete[*argonv1.FirewallRule](w.t.Context(), w.client, name)
 		w.must(err)
 	}
-	if _, err = call(t, w.firewall.GetFirewallRule, &argonv1.GetFirewallRuleRequest{Name: "app"}); reasonOf(err) != resource.ReasonNotFound {
+	if _, err = client.Get[*argonv1.FirewallRule](w.t.Context(), w.client, "app"); reasonOf(err) != resource.ReasonNotFound {
 		t.Errorf("getting a removed rule: %v", err)
 	}
-	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "shop"})
+	err = client.Delete[*argonv1.Network](w.t.Context(), w.client, "shop")
 	w.must(err)
 }
 
@@ -176,7 +176,7 @@ func TestRulesWithUnreachableSources(t *testing.T) {
 	for name, spec := range map[string]*argonv1.NetworkSpec{
 		"lab": overlay("10.8.0.0/24"), "cellar": {Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.9.0.0/24"}, Isolated: true}}},
 	} {
-		_, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: spec})
+		_, err := createResource[*argonv1.Network](w, name, spec)
 		w.must(err)
 	}
 	_, err := call(t, w.machines.CreateMachine, machineInNetworks("wine", "cellar"))
@@ -196,10 +196,10 @@ func TestRulesWithUnreachableSources(t *testing.T) {
 		}
 		v, err := w.createRule("rule", spec)
 		w.must(err)
-		if got := strings.Join(v.GetInactiveReasons(), "; "); (got == "") != (want == "") || !strings.Contains(got, want) {
+		if got := strings.Join(v.GetStatus().GetInactiveReasons(), "; "); (got == "") != (want == "") || !strings.Contains(got, want) {
 			t.Errorf("from %s: inactive reasons %q, want %q", from, got, want)
 		}
-		_, err = call(t, w.firewall.RemoveFirewallRule, &argonv1.RemoveFirewallRuleRequest{Name: "rule"})
+		err = client.Delete[*argonv1.FirewallRule](w.t.Context(), w.client, "rule")
 		w.must(err)
 	}
 
@@ -208,12 +208,12 @@ func TestRulesWithUnreachableSources(t *testing.T) {
 	w.must(err)
 	office, err := w.store.Networks.ByName(t.Context(), "office")
 	w.must(err)
-	w.must(w.store.FloatingIPs.Create(t.Context(), &argonv1.FloatingIP{
+	w.must(w.store.FloatingIPs.Create(t.Context(), &catalogv1.FloatingIP{
 		Meta: &argonv1.Meta{Name: "site"},
 		Spec: &argonv1.FloatingIPSpec{NetworkId: office.GetMeta().GetId(), Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{MachineId: web.GetMeta().GetId()}},
 	}))
 	v, err := w.createRule("rule", &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allows, From: peerList{subnetPeer("10.8.0.7")}})
-	if w.must(err); len(v.GetInactiveReasons()) > 0 {
-		t.Errorf("with a floating IP: inactive reasons %q, want none", v.GetInactiveReasons())
+	if w.must(err); len(v.GetStatus().GetInactiveReasons()) > 0 {
+		t.Errorf("with a floating IP: inactive reasons %q, want none", v.GetStatus().GetInactiveReasons())
 	}
 }

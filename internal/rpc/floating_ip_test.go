@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -27,7 +28,7 @@ func (w *fixture) createTestNetworks(machines ...string) {
 		"shop":   overlay("10.1.0.0/24"),
 		"cellar": {Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.2.0.0/24"}, Isolated: true}}},
 	} {
-		_, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: spec})
+		_, err := createResource[*argonv1.Network](w, name, spec)
 		w.must(err)
 	}
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
@@ -45,7 +46,7 @@ func (w *fixture) createFloatingIP(name, network, ip, machine string, ports ...u
 	for _, p := range ports {
 		to.Ports = append(to.Ports, &argonv1.FloatingIPPort{Port: p})
 	}
-	_, err := call(w.t, w.floatingIPs.CreateFloatingIP, &argonv1.CreateFloatingIPRequest{Name: name, Spec: &argonv1.FloatingIPSpec{NetworkId: network, Ips: strings.Split(ip, ","), To: to}})
+	_, err := createResource[*argonv1.FloatingIP](w, name, &argonv1.FloatingIPSpec{NetworkId: network, Ips: strings.Split(ip, ","), To: to})
 	return err
 }
 
@@ -72,7 +73,7 @@ func TestFloatingIPs(t *testing.T) {
 		"port already forwarded":            {w.createFloatingIP("new", "office", "192.0.2.60", "web", 80, 443), resource.ReasonInUse, "floating-ip site"},
 		"all ports, some already forwarded": {w.createFloatingIP("new", "office", "192.0.2.60", "web"), resource.ReasonInUse, "choose other ports"},
 		"duplicate port":                    {w.createFloatingIP("new", "office", "192.0.2.60", "db", 80, 80), resource.ReasonInvalid, "port 80"},
-		"invalid port":                      {w.createFloatingIP("new", "office", "192.0.2.60", "db", 70000), resource.ReasonInvalid, "port 70000"},
+		"invalid port":                      {w.createFloatingIP("new", "office", "192.0.2.60", "db", 70000), resource.ReasonInvalid, "65535"},
 		"no such machine":                   {w.createFloatingIP("new", "office", "192.0.2.60", "none"), resource.ReasonNotFound, "machine"},
 		"no such network":                   {w.createFloatingIP("new", "none", "192.0.2.60", "db"), resource.ReasonNotFound, "network"},
 		"overlay network":                   {w.createFloatingIP("new", "shop", "192.0.2.60", "db"), resource.ReasonInvalid, "--bridge"},
@@ -89,28 +90,28 @@ func TestFloatingIPs(t *testing.T) {
 		}
 	}
 
-	shown, err := call(t, w.floatingIPs.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: "site"})
-	if w.must(err); shown.GetFloatingIp().GetServer() != "" || !strings.Contains(shown.GetFloatingIp().GetProblem(), "web is not running") {
+	shown, err := client.Get[*argonv1.FloatingIP](w.t.Context(), w.client, "site")
+	if w.must(err); shown.GetStatus().GetServer() != "" || !strings.Contains(shown.GetStatus().GetProblem(), "web is not running") {
 		t.Errorf("floating IP of a stopped machine: %v", shown)
 	}
 	for _, tt := range []struct{ on, server, problem string }{{"A", "a", ""}, {"B", "", "server b, which machine web runs on, has no bridge br0"}} {
 		w.markRunning("web", tt.on)
-		shown, err = call(t, w.floatingIPs.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: "site"})
-		if w.must(err); shown.GetFloatingIp().GetServer() != tt.server || shown.GetFloatingIp().GetProblem() != tt.problem {
+		shown, err = client.Get[*argonv1.FloatingIP](w.t.Context(), w.client, "site")
+		if w.must(err); shown.GetStatus().GetServer() != tt.server || shown.GetStatus().GetProblem() != tt.problem {
 			t.Errorf("on server %s: %v", tt.on, shown)
 		}
 	}
 
-	old := shown.GetFloatingIp().GetFloatingIp().GetMeta().GetRevision()
-	set, err := call(t, w.floatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", Revision: old, To: &argonv1.FloatingIPTarget{MachineId: "db"}})
-	if w.must(err); set.GetFloatingIp().GetMachine() != "db" || len(set.GetFloatingIp().GetFloatingIp().GetSpec().GetTo().GetPorts()) > 0 {
+	old := shown.GetMeta().GetRevision()
+	set, err := updateSpec[*argonv1.FloatingIP](w, "site", old, &argonv1.FloatingIPSpec{To: &argonv1.FloatingIPTarget{MachineId: "db"}}, "to")
+	if w.must(err); set.GetSpec().GetTo().GetMachineId() != "db" || len(set.GetSpec().GetTo().GetPorts()) > 0 {
 		t.Errorf("floating IP after retargeting to db: %v", set)
 	}
-	if _, err := call(t, w.floatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", Revision: old, To: &argonv1.FloatingIPTarget{MachineId: "web"}}); err == nil {
+	if _, err := updateSpec[*argonv1.FloatingIP](w, "site", old, &argonv1.FloatingIPSpec{To: &argonv1.FloatingIPTarget{MachineId: "web"}}, "to"); err == nil {
 		t.Error("update with a stale revision succeeded")
 	}
 	for _, name := range []string{"site", "mail"} {
-		_, err := call(t, w.floatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: name})
+		err := client.Delete[*argonv1.FloatingIP](w.t.Context(), w.client, name)
 		w.must(err)
 	}
 	w.must(w.view.Sync(t.Context()))
@@ -119,8 +120,8 @@ func TestFloatingIPs(t *testing.T) {
 			w.must(w.store.FloatingIPs.Delete(t.Context(), a))
 		}
 	}
-	list, err := call(t, w.floatingIPs.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{})
-	if w.must(err); len(list.GetFloatingIps()) > 0 {
+	list, err := client.List[*argonv1.FloatingIP](w.t.Context(), w.client, "", nil)
+	if w.must(err); len(list) > 0 {
 		t.Errorf("list after removal: %v", list)
 	}
 	w.must(w.removeMachine("web"))
@@ -136,31 +137,28 @@ func TestFloatingIPWaitsForRelease(t *testing.T) {
 	w.markRunning("web", "B")
 	w.markRunning("db", "A")
 	set := func(machine string, ports ...*argonv1.FloatingIPPort) error {
-		return second(call(t, w.floatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", To: &argonv1.FloatingIPTarget{MachineId: machine, Ports: ports}}))
+		return second(updateSpec[*argonv1.FloatingIP](w, "site", 0, &argonv1.FloatingIPSpec{To: &argonv1.FloatingIPTarget{MachineId: machine, Ports: ports}}, "to"))
 	}
 	want := func(when, servers, problem string) {
 		t.Helper()
-		res, err := call(t, w.floatingIPs.GetFloatingIP, &argonv1.GetFloatingIPRequest{Name: "site"})
+		res, err := client.Get[*argonv1.FloatingIP](w.t.Context(), w.client, "site")
 		w.must(err)
-		v, got := res.GetFloatingIp(), ""
-		for _, r := range v.GetFloatingIp().GetPendingReleases() {
-			got += r.GetServerId()
-		}
-		if got != servers || v.GetServer() != "" || !strings.Contains(v.GetProblem(), problem) {
+		v, got := res, strings.Join(res.GetStatus().GetReleasingServers(), "")
+		if got != servers || v.GetStatus().GetServer() != "" || !strings.Contains(v.GetStatus().GetProblem(), problem) {
 			t.Errorf("%s: %v, want releases by %q and the problem %q", when, v, servers, problem)
 		}
 	}
 	w.must(set("web", &argonv1.FloatingIPPort{Port: 80}))
 	want("other ports", "", "has no bridge")
 	w.must(set("db"))
-	want("moved", "B", "waiting for server b to release")
+	want("moved", "b", "waiting for server b to release")
 	w.must(set("web"))
 	w.must(set("db"))
-	want("moved back and forth", "BA", "waiting for server b to release")
+	want("moved back and forth", "ba", "waiting for server b to release")
 	w.loseServer("B")
 	for range 2 {
-		w.must(second(call(t, w.floatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: "site"})))
-		want("removed", "BA", "server b is lost and may still answer")
+		w.must(client.Delete[*argonv1.FloatingIP](w.t.Context(), w.client, "site"))
+		want("removed", "ba", "server b is lost and may still answer")
 	}
 	for what, tt := range map[string]struct {
 		err  error
@@ -178,8 +176,7 @@ func TestFloatingIPWaitsForRelease(t *testing.T) {
 }
 
 func (w *fixture) removeNetwork(network string) error {
-	_, err := call(w.t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: network})
-	return err
+	return client.Delete[*argonv1.Network](w.t.Context(), w.client, network)
 }
 
 func (w *fixture) removeMachine(name string) error {
@@ -193,7 +190,7 @@ func (w *fixture) moveToNetwork(machine, network string) error {
 }
 
 func (w *fixture) createOverlay(subnet string) error {
-	_, err := call(w.t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: "other", Spec: overlay(subnet)})
+	_, err := createResource[*argonv1.Network](w, "other", overlay(subnet))
 	return err
 }
 

@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
@@ -96,10 +97,10 @@ func TestUnfencedMachineWaitsForConfirmation(t *testing.T) {
 			return second(call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", CreateDisks: []*argonv1.NewDisk{{Name: "more", SizeBytes: resource.MiB}}}))
 		},
 		func() error {
-			return second(call(t, w.floatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", To: &argonv1.FloatingIPTarget{MachineId: "db"}}))
+			return second(updateSpec[*argonv1.FloatingIP](w, "site", 0, &argonv1.FloatingIPSpec{To: &argonv1.FloatingIPTarget{MachineId: "db"}}, "to"))
 		},
 		func() error {
-			return second(call(t, w.floatingIPs.RemoveFloatingIP, &argonv1.RemoveFloatingIPRequest{Name: "site"}))
+			return client.Delete[*argonv1.FloatingIP](w.t.Context(), w.client, "site")
 		},
 		func() error {
 			return second(call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true}))
@@ -177,7 +178,7 @@ func TestFloatingIPWaitsForTakeover(t *testing.T) {
 		return nil
 	})))
 	move := func() error {
-		return second(call(t, w.floatingIPs.SetFloatingIP, &argonv1.SetFloatingIPRequest{Name: "site", To: &argonv1.FloatingIPTarget{MachineId: "db"}}))
+		return second(updateSpec[*argonv1.FloatingIP](w, "site", 0, &argonv1.FloatingIPSpec{To: &argonv1.FloatingIPTarget{MachineId: "db"}}, "to"))
 	}
 	wantError(t, move(), connect.CodeFailedPrecondition, "CONFIRM_OFF server b")
 	w.must(second(call(t, w.servers.ConfirmServerOff, &argonv1.ConfirmServerOffRequest{Name: "b"})))

@@ -19,9 +19,9 @@ func TestHostAddresses(t *testing.T) {
 	})
 	w.must(err)
 	lan := func(name, span string) error {
-		_, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{
+		_, err := createResource[*argonv1.Network](w, name, &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{
 			Bridged: &argonv1.Bridged{Bridge: "br1", Subnets: []string{"10.91.0.0/24"}, Range: span, Gateway: "10.91.0.254"},
-		}}})
+		}})
 		return err
 	}
 	tooNear := lan("lab", "10.91.0.1-10.91.0.9")

@@ -10,7 +10,9 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
@@ -40,8 +42,7 @@ func TestNetworks(t *testing.T) {
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	create := func(name string, spec *argonv1.NetworkSpec) (*argonv1.Network, error) {
-		res, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: spec})
-		return res.GetNetwork().GetNetwork(), err
+		return createResource[*argonv1.Network](w, name, spec)
 	}
 	setNetworkSupport := func(is bool) {
 		_, err := w.store.Servers.Update(t.Context(), "B", func(s *argonv1.Server) error {
@@ -59,7 +60,7 @@ func TestNetworks(t *testing.T) {
 	w.must(err)
 	small, err := create("small", overlay("192.168.7.0/29"))
 	w.must(err)
-	if p := record.Subnets(free); len(p) != 2 || p[0].Bits() != networks.PoolBits || !networks.Pool.Contains(p[0].Addr()) || p[1].Bits() != 64 || !p[1].Addr().IsPrivate() || free.GetVni() == small.GetVni() {
+	if p := record.Subnets(&catalogv1.Network{Spec: free.GetSpec()}); len(p) != 2 || p[0].Bits() != networks.PoolBits || !networks.Pool.Contains(p[0].Addr()) || p[1].Bits() != 64 || !p[1].Addr().IsPrivate() || free.GetStatus().GetVni() == small.GetStatus().GetVni() {
 		t.Errorf("network with default subnets: %v; next network: %v", free, small)
 	}
 	_, err = create("both", overlay("fd12:3456::/64", "192.168.8.0/24"))
@@ -81,7 +82,7 @@ func TestNetworks(t *testing.T) {
 	first, err := call(t, w.machines.CreateMachine, machineInNetworks("first", "small=192.168.7.4", "free", ""))
 	w.must(err)
 	has := first.GetMachine().GetMachine().GetSpec().GetNetworks()
-	if has[0].GetNetworkId() != small.GetMeta().GetId() || has[0].GetAddresses()[0] != "192.168.7.4" || !record.Subnets(free)[0].Contains(netip.MustParseAddr(has[1].GetAddresses()[0])) || has[2].GetNetworkId() != "" {
+	if has[0].GetNetworkId() != small.GetMeta().GetId() || has[0].GetAddresses()[0] != "192.168.7.4" || !record.Subnets(&catalogv1.Network{Spec: free.GetSpec()})[0].Contains(netip.MustParseAddr(has[1].GetAddresses()[0])) || has[2].GetNetworkId() != "" {
 		t.Errorf("NICs = %v", has)
 	}
 	second, err := call(t, w.machines.CreateMachine, machineInNetworks("dual", "both=fd12:3456::7", "later"))
@@ -124,26 +125,26 @@ func TestNetworks(t *testing.T) {
 			t.Errorf("concurrent CreateMachine: %v", err)
 		}
 	}
-	shown, err := call(t, w.networks.GetNetwork, &argonv1.GetNetworkRequest{Name: "small"})
+	shown, err := client.Get[*argonv1.Network](w.t.Context(), w.client, "small")
 	w.must(err)
 	var list []string
-	for _, m := range shown.GetMembers() {
+	for _, m := range shown.GetStatus().GetMembers() {
 		list = append(list, m.GetAddresses()...)
 	}
-	if none != 1 || fmt.Sprint(list) != "[192.168.7.2 192.168.7.3 192.168.7.4 192.168.7.5 192.168.7.6]" || shown.GetNetwork().GetInterfaces() != 5 {
+	if none != 1 || fmt.Sprint(list) != "[192.168.7.2 192.168.7.3 192.168.7.4 192.168.7.5 192.168.7.6]" || shown.GetStatus().GetInterfaces() != 5 {
 		t.Errorf("%d machines got no address, want 1; assigned addresses: %v", none, list)
 	}
 
-	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "free"})
+	err = client.Delete[*argonv1.Network](w.t.Context(), w.client, "free")
 	if reasonOf(err) != resource.ReasonInUse || !strings.Contains(err.Error(), "machine first is still attached") {
 		t.Errorf("remove a network in use: %v", err)
 	}
 	_, err = create("empty", overlay("172.16.0.0/16"))
 	w.must(err)
-	_, err = call(t, w.networks.RemoveNetwork, &argonv1.RemoveNetworkRequest{Name: "empty"})
+	err = client.Delete[*argonv1.Network](w.t.Context(), w.client, "empty")
 	w.must(err)
-	names, err := call(t, w.networks.ListNetworks, &argonv1.ListNetworksRequest{NamePrefix: "s"})
-	if w.must(err); len(names.GetNetworks()) != 1 {
+	names, err := client.List[*argonv1.Network](w.t.Context(), w.client, "s", nil)
+	if w.must(err); len(names) != 1 {
 		t.Errorf("listed: %v", names)
 	}
 }

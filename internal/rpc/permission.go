@@ -55,19 +55,7 @@ func permissionOf(procedure string) *argonv1.Permission {
 // permissionFor is like permissionOf. For a standard method, it returns the permission of the kind in the request.
 // The handlers reject unknown kinds.
 func permissionFor(procedure string, request any) *argonv1.Permission {
-	perm := permissionOf(procedure)
-	name, _ := schema.Subject(request)
-	kind := schema.Kind(name)
-	if !perm.GetPerKind() || kind == nil {
-		return perm
-	}
-	declared := kind.GetWrite()
-	if perm.GetVerb() == argonv1.Verb_VERB_READ {
-		declared = kind.GetRead()
-	}
-	perm = proto.CloneOf(perm)
-	perm.Resource, perm.Scope, perm.Role = name, declared.GetScope(), declared.GetRole()
-	return perm
+	return schema.Permission(permissionOf(procedure), request)
 }
 
 // authorizeRequest makes the checks that depend on the content of a request. It follows authorize.

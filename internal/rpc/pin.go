@@ -69,8 +69,6 @@ func kindNamedBy(field protoreflect.FieldDescriptor, perm *argonv1.Permission) s
 	switch noun {
 	case "share", "snapshot_share":
 		return catalog.KindApp
-	case "firewall":
-		return catalog.KindFirewallRule
 	case "snapshot_volume":
 		return catalog.KindVolume
 	case "since":

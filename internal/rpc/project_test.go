@@ -63,8 +63,8 @@ func TestProjectsLeakNothing(t *testing.T) {
 				}
 			}
 			for _, procedure := range all {
-				// A name alone creates a network or a registry login, and the cursor of an event stream changes with every call.
-				if name := path.Base(procedure); name == "CreateNetwork" || name == "SetRegistry" || name == "WatchEvents" || requestNaming(methodOf(procedure).Input(), "") == "{}" {
+				// A name alone creates a registry login, and the cursor of an event stream changes with every call.
+				if name := path.Base(procedure); name == "SetRegistry" || name == "WatchEvents" || requestNaming(methodOf(procedure).Input(), "") == "{}" {
 					continue
 				}
 				for _, key := range keys {
@@ -75,6 +75,7 @@ func TestProjectsLeakNothing(t *testing.T) {
 					}
 				}
 			}
+			spy.probeStandardMethods(other, keys)
 			if owner := w.member("owner", authz.Viewer, other); !owner.ok("WatchCluster", "{}").has("canary") || !owner.ok("ListEvents", "{}").has("canary") {
 				t.Error("a member of the project does not see its objects")
 			}
@@ -210,8 +211,8 @@ func TestSharedBridgedNetwork(t *testing.T) {
 	if res := editor.ok("GetNetwork", `{"name": "lan"}`); res.has("canary") || strings.Count(string(res), `"mac"`) != 1 {
 		t.Errorf("the network lists another project's machine: %s", res)
 	}
-	editor.fails("not_found", "RemoveNetwork", `{"name": "lan"}`)
-	w.root.fails("shared with other projects", "RemoveNetwork", `{"name": "lan"}`)
+	editor.fails("not_found", "DeleteNetwork", `{"name": "lan"}`)
+	w.root.fails("shared with other projects", "DeleteNetwork", `{"name": "lan"}`)
 	w.root.fails("still has workloads", "SetProject", `{"name": "shop", "updateMask": "networkIds"}`)
 }
 
@@ -358,10 +359,10 @@ func TestAppWithoutInstancesKeepsBridgedAddress(t *testing.T) {
 	w.root.ok("CreateNetwork", lan, `"bridge": "br0", "subnets": ["192.0.2.0/24"], "range": "192.0.2.10-192.0.2.50"`)
 	w.root.ok("CreateApp", newApp, "a", fmt.Sprintf(nic, "addresses", "192.0.2.40"))
 	w.root.ok("CreateApp", newApp, "b", fmt.Sprintf(nic, "addresses", "192.0.2.60"))
-	w.root.fails("app a", "SetNetwork", lan, `"range": "192.0.2.10-192.0.2.30"`)
-	w.root.fails("app b", "SetNetwork", lan, `"gateway": "192.0.2.60"`)
+	w.root.fails("app a", "UpdateNetwork", lan, `"range": "192.0.2.10-192.0.2.30"`)
+	w.root.fails("app b", "UpdateNetwork", lan, `"gateway": "192.0.2.60"`)
 	w.root.fails("app a", "CreateMachine", newMachine, "m", fmt.Sprintf(nic, "allowedIps", "192.0.2.40"))
-	w.root.ok("SetNetwork", lan, `"range": "192.0.2.10-192.0.2.40"`)
+	w.root.ok("UpdateNetwork", lan, `"range": "192.0.2.10-192.0.2.40"`)
 	w.root.ok("CreateMachine", newMachine, "m", "")
 	const floating = `{"name": "x", "spec": {"networkId": "lan", "ips": ["192.0.2.60"], "to": {"machineId": "m"}}}`
 	w.root.fails("app b", "CreateFloatingIP", floating)

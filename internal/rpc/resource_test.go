@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,10 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/kinds"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // This file is the conformance suite of the standard methods. It runs for every kind.
@@ -24,7 +29,9 @@ import (
 // kindSample holds specs of one kind in JSON: two valid ones, and invalid ones with a part of their errors.
 type kindSample struct {
 	first, second string
-	invalid       map[string]string
+	// other is for a second resource, if first has unique values.
+	other   string
+	invalid map[string]string
 }
 
 var kindSamples = map[string]kindSample{
@@ -37,6 +44,37 @@ var kindSamples = map[string]kindSample{
 			`{"schedule": "@daily", "projects": [""]}`:    `"" does not exist`,
 			`{"schedule": "@daily", "bytesPerSecond": 1}`: "too low",
 		},
+	},
+	"network": {
+		first:   `{"overlay": {"subnets": ["10.1.0.0/24"], "encrypted": false}}`,
+		second:  `{"overlay": {"subnets": ["10.1.0.0/24"], "encrypted": false, "mtu": 1300}}`,
+		other:   `{}`,
+		invalid: map[string]string{`{"overlay": {"mtu": 1}}`: "1280", `{"overlay": {"subnets": ["x"]}}`: "subnet"},
+	},
+	"firewall-rule": {
+		first:  `{"networkId": "net", "priority": 5, "action": 1, "to": [{"machineId": "web"}]}`,
+		second: `{"networkId": "net", "priority": 6, "action": 2}`,
+		other:  `{"networkId": "net", "action": 2}`,
+		invalid: map[string]string{
+			`{"networkId": "net"}`:                                         "action",
+			`{"networkId": "none", "action": 1}`:                           `"none" does not exist`,
+			`{"networkId": "net", "action": 1, "to": [{"label": "x"}]}`:    "such as role=app",
+			`{"networkId": "net", "action": 1, "to": [{"machineId": ""}]}`: `"" does not exist`,
+		},
+	},
+	"floating-ip": {
+		first:  `{"networkId": "lan", "ips": ["192.0.2.5"], "to": {"machineId": "web", "ports": [{"port": 1}]}}`,
+		second: `{"networkId": "lan", "ips": ["192.0.2.5"], "to": {"machineId": "web", "ports": [{"port": 2}]}}`,
+		other:  `{"networkId": "lan", "ips": ["192.0.2.6"], "to": {"machineId": "web", "ports": [{"port": 3}]}}`,
+		invalid: map[string]string{
+			`{"networkId": "lan"}`:                       "one unused IP address",
+			`{"networkId": "lan", "ips": ["192.0.2.5"]}`: "a target machine is required",
+		},
+	},
+	"notifier": {
+		first:   `{"smtpServer": "mail:25", "from": "a@b", "to": ["c@d"], "delay": "30s"}`,
+		second:  `{"smtpServer": "mail:587", "from": "a@b", "to": ["e@f"], "delay": "0s"}`,
+		invalid: map[string]string{`{}`: "either a webhook", `{"delay": "-1s"}`: "delay", `{"secret": "a\nb"}`: "secret"},
 	},
 	"group": {
 		first:  `{"roles": [{"role": 1, "project": "shop"}]}`,
@@ -109,9 +147,23 @@ func (w *tenants) addTargetRecord() {
 	w.must(w.store.Txn().Create(&argonv1.BackupTarget{Meta: &argonv1.Meta{Name: "nas"}}).Commit(w.t.Context()))
 }
 
+// addNetworks adds the bridged network "lan", and the overlay "net" with the machine "web".
+func (w *tenants) addNetworks() {
+	w.must(second(w.store.Servers.Update(w.t.Context(), "A", func(s *argonv1.Server) error {
+		s.Bridges = []string{"br0"}
+		return nil
+	})))
+	w.root.create("network", "lan", `{"bridged": {"bridge": "br0"}}`)
+	w.root.create("network", "net", `{}`)
+	w.root.ok("CreateVolume", `{"name": "web", "sizeBytes": 1048576}`)
+	w.root.ok("CreateMachine", `{"name": "web", "stopped": true,
+		"spec": {"volumeIds": ["web"], "networks": [{"networkId": "net"}]}}`)
+}
+
 func TestStandardMethods(t *testing.T) {
 	w := newTenants(t)
 	w.addTargetRecord()
+	w.addNetworks()
 	for _, kind := range schema.Kinds() {
 		for name, test := range map[string]func(kindTest){
 			"update": kindTest.update, "rules": kindTest.rules, "dry run": kindTest.dryRun, "retry": kindTest.retry,
@@ -214,7 +266,7 @@ func (k kindTest) listAndWatch() {
 	ctx, cancel := context.WithTimeout(k.t.Context(), time.Minute)
 	defer cancel()
 	id := k.ok("CreateResource", "{%s}", k.write(k.first, `"labels": {"env": "prod"}`)).get("id")
-	k.create(k.kind, "b", k.first)
+	k.create(k.kind, "b", cmp.Or(k.other, k.first))
 	token := k.ok("ListResources", `{"kind": %q, "pageSize": 1}`, k.kind).get("nextPageToken")
 	if next := k.ok("ListResources", `{"kind": %q, "pageToken": %q}`, k.kind, token); next.get("name") != "b" {
 		k.t.Errorf("the second page is %s", next)
@@ -291,5 +343,89 @@ func TestTenantSeesOnlyGrantedPools(t *testing.T) {
 	tenant.fails("for the whole cluster", "Apply", "%s", document)
 	if res := w.root.ok("ListEvents", `{"kind": "audit", "name": "hidden"}`); !res.has("CreateDevicePool") || !res.has("DENIED") {
 		t.Errorf("audit log: %s", res)
+	}
+}
+
+// probeStandardMethods checks that the resources of another project behave as if they did not exist.
+func (a actor) probeStandardMethods(project string, keys []string) {
+	for _, kind := range schema.Kinds() {
+		for _, caller := range []actor{a, a.in(""), a.in(project)} {
+			for _, method := range []string{"ListResources", "WatchResources"} {
+				if res, _ := caller.try(method, `{"kind": %q}`, kind); res.has("canary") {
+					a.t.Errorf("%s of %s leaks: %s", method, kind, res)
+				}
+			}
+		}
+		for _, verb := range []string{"Get", "Update", "Delete"} {
+			method := verb + string(proto.MessageName(schema.New(kind)).Name())
+			absent := fmt.Sprint(a.try(method, `{"name": "absent"}`))
+			for _, key := range keys {
+				if got := fmt.Sprint(a.try(method, `{"name": %q}`, key)); got != strings.ReplaceAll(absent, "absent", key) {
+					a.t.Errorf("%s of %s: got %s, want %s", method, key, got, absent)
+				}
+			}
+		}
+	}
+}
+
+func TestReferencesFollowRenames(t *testing.T) {
+	w := newTenants(t)
+	w.addNetworks()
+	w.root.create("firewall-rule", "r", kindSamples["firewall-rule"].first)
+	w.root.ok("UpdateNetwork", `{"name": "net", "newName": "moved"}`)
+	w.root.create("network", "net", `{}`)
+	w.root.ok("SetMachine", `{"name": "web", "newName": "www"}`)
+	if r := w.root.ok("GetFirewallRule", `{"name": "r"}`); r.get("networkId") != "moved" || r.get("machineId") != "www" {
+		t.Errorf("after the renames: %s", r)
+	}
+	w.root.fails("spec.network_id cannot be changed", "UpdateFirewallRule", `{"name": "r", "spec": {"networkId": "net"}}`)
+	w.root.fails("name cannot be changed", "UpdateFirewallRule", `{"name": "r", "newName": "s"}`)
+	w.root.ok("DeleteNetwork", `{"name": "net"}`)
+
+	w.deleteMachine("www")
+	const rule = `{"name": %q, "spec": {"networkId": "moved", "action": 2, "to": [{"machineId": %q}]}}`
+	gone := w.root.ok("GetFirewallRule", `{"name": "r"}`).get("machineId")
+	w.root.ok("UpdateFirewallRule", rule, "r", gone)
+	w.root.fails("does not exist", "CreateFirewallRule", rule, "s", gone)
+}
+
+func TestReplacingASpecKeepsSecretAndComputedFields(t *testing.T) {
+	w := newTenants(t)
+	w.addNetworks()
+	if n := w.root.ok("UpdateNetwork", `{"name": "net", "spec": {"overlay": {}}, "updateMask": "spec"}`); n.get("generation") != "1" {
+		t.Errorf("the subnets were not kept: %s", n)
+	}
+	const lan = `{"name": "lan", "updateMask": %q,
+		"spec": {"bridged": {"bridge": "br0", "bgpPeer": {"address": "192.0.2.1", "as": 1, "ownAs": 1, "password": %q}}}}`
+	for _, step := range []struct{ mask, given, stored string }{
+		{"spec", "hunter2", "hunter2"}, {"spec", "", "hunter2"}, {"spec.bridged.bgpPeer.password", "", ""},
+	} {
+		res := w.root.ok("UpdateNetwork", lan, step.mask, step.given)
+		n, err := w.store.Networks.ByName(t.Context(), "lan")
+		if w.must(err); res.has("hunter2") || n.GetSpec().GetBridged().GetBgpPeer().GetPassword() != step.stored {
+			t.Errorf("%+v: stored %v, returned %s", step, n, res)
+		}
+	}
+}
+
+func TestConcurrentNetworksDoNotOverlap(t *testing.T) {
+	w := newTenants(t)
+	w.addNetworks()
+	w.must(w.view.Sync(t.Context()))
+	st := w.view.State()
+	var outcomes []error
+	for kind, spec := range map[string]string{
+		"network": `{"overlay": {"subnets": ["192.0.2.0/24"]}}`, "floating-ip": kindSamples["floating-ip"].first,
+	} {
+		req := &argonv1.CreateResourceRequest{}
+		w.must(protojson.Unmarshal([]byte("{"+resourceField(kind, `"name": "a"`, spec)+"}"), req))
+		k, _ := kinds.All().Named(kind)
+		write := standard.Write{State: st, Txn: w.store.TxnOn(st)}
+		ctx := resource.WithCaller(t.Context(), resource.Caller{Kind: resource.Admin})
+		w.must(second(write.Create(ctx, k, schema.Unwrap(req.GetResource()))))
+		outcomes = append(outcomes, write.Txn.Commit(ctx))
+	}
+	if outcomes[0] != nil || !errors.Is(outcomes[1], catalog.ErrConflict) {
+		t.Errorf("two plans from one state: got %v, want a success and a conflict", outcomes)
 	}
 }

@@ -106,8 +106,6 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 	}, with))
 	mux.Handle(argonv1connect.NewDevicePoolServiceHandler(devicepools.Service{Env: env}, with))
 	mux.Handle(argonv1connect.NewEventServiceHandler(eventHandler{clusters.Events{Env: env}}, with))
-	mux.Handle(argonv1connect.NewFirewallServiceHandler(networks.Firewall{Env: env}, with))
-	mux.Handle(argonv1connect.NewFloatingIPServiceHandler(networks.FloatingIPs{Env: env}, with))
 	mux.Handle(argonv1connect.NewImageServiceHandler(imageHandler{images.Service{Env: env}}, with))
 	mux.Handle(argonv1connect.NewMachineServiceHandler(machineHandler{
 		machines.Service{Env: env, Freezer: a.freezer},

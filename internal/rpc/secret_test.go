@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -29,7 +30,7 @@ func withKeys(w *fixture) {
 	_, err = w.store.ChangeCluster(w.t.Context(), func(c *argonv1.Cluster) { c.SecretKeyId = id })
 	w.must(err)
 	w.must(w.store.Images.Create(w.t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "I", Name: "app"}, SourceFormat: string(image.App)}))
-	w.must(w.store.Networks.Create(w.t.Context(), &argonv1.Network{Meta: &argonv1.Meta{Id: "N", Name: record.DefaultNetwork}, Spec: &argonv1.NetworkSpec{
+	w.must(w.store.Networks.Create(w.t.Context(), &catalogv1.Network{Meta: &argonv1.Meta{Id: "N", Name: record.DefaultNetwork}, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}},
 	}}))
 	for _, id := range []string{"A", "B"} {

@@ -17,7 +17,7 @@ func TestSetNetworksOfRunningMachine(t *testing.T) {
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	for name, subnet := range map[string]string{"shop": "10.1.0.0/24", "lab": "10.2.0.0/24", "far": "10.3.0.0/24"} {
-		_, err := call(t, w.networks.CreateNetwork, &argonv1.CreateNetworkRequest{Name: name, Spec: overlay(subnet)})
+		_, err := createResource[*argonv1.Network](w, name, overlay(subnet))
 		w.must(err)
 	}
 	res, err := call(t, w.machines.CreateMachine, machineInNetworks("web", "shop", "lab=10.2.0.7", "user"))

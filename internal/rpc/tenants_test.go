@@ -129,10 +129,11 @@ func (r reply) has(text string) bool { return strings.Contains(string(r), text) 
 // try calls an RPC. It reads a stream to its end, or a watch up to its initial state.
 func (a actor) try(name, format string, args ...any) (reply, error) {
 	a.t.Helper()
+	name, request := expandStandardCall(name, fmt.Sprintf(format, args...))
 	procedure := procedureNamed(name)
 	method := methodOf(procedure)
 	req := dynamicpb.NewMessage(method.Input())
-	if err := protojson.Unmarshal(fmt.Appendf(nil, format, args...), req); err != nil {
+	if err := protojson.Unmarshal([]byte(request), req); err != nil {
 		a.t.Fatalf("%s: %v", name, err)
 	}
 	ctx, cancel := context.WithTimeout(a.t.Context(), time.Minute)

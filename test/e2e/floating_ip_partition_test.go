@@ -7,6 +7,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -58,18 +59,20 @@ func TestFloatingIPMovedDuringPartition(t *testing.T) {
 		return false
 	})
 
-	api := c.API(s).FloatingIPs
-	move := &argonv1.SetFloatingIPRequest{Name: "site", To: &argonv1.FloatingIPTarget{MachineId: on[next]}}
+	api := c.API(s)
+	move := &argonv1.FloatingIP{
+		Meta: &argonv1.Meta{Name: "site"}, Spec: &argonv1.FloatingIPSpec{To: &argonv1.FloatingIPTarget{MachineId: on[next]}},
+	}
 	must(t, old.Cut(t.Context()))
 	// On a busy host the lease can expire first. The request is then refused, which is safe too.
-	_, refused := api.SetFloatingIP(t.Context(), move)
+	_, _, refused := client.Update(t.Context(), api, move, "spec.to")
 	t.Logf("result of the move during the partition: %v", refused)
 	c.Eventually("the floating IP reports the lost server", func() bool {
-		res, _ := api.GetFloatingIP(t.Context(), &argonv1.GetFloatingIPRequest{Name: "site"})
+		res, _ := client.Get[*argonv1.FloatingIP](t.Context(), api, "site")
 		if conflicts := watch.Conflicts(); len(conflicts) > 0 {
 			t.Fatalf("two servers answer: %v", conflicts)
 		}
-		return strings.Contains(res.GetFloatingIp().GetProblem(), "server "+old.Name+" is lost")
+		return strings.Contains(res.GetStatus().GetProblem(), "server "+old.Name+" is lost")
 	})
 	if host := awaitAnswer(""); host != oldHost {
 		t.Errorf("%s answers before %s has released the address", host, oldHost)

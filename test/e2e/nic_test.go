@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -12,11 +13,11 @@ import (
 func awaitBridges(c *harness.Cluster, s *devcluster.Server, n int) {
 	c.T.Helper()
 	c.Eventually("the servers have created their bridges", func() bool {
-		res, err := c.API(s).Networks.GetNetwork(c.T.Context(), &argonv1.GetNetworkRequest{Name: "office"})
-		if problems := res.GetNetwork().GetProblems(); len(problems) > 0 {
+		res, err := client.Get[*argonv1.Network](c.T.Context(), c.API(s), "office")
+		if problems := res.GetStatus().GetProblems(); len(problems) > 0 {
 			c.T.Fatal(problems)
 		}
-		return err == nil && len(c.Servers())-len(res.GetNetwork().GetUnavailableServers()) == n
+		return err == nil && len(c.Servers())-len(res.GetStatus().GetUnavailableServers()) == n
 	})
 }
 

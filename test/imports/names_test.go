@@ -27,7 +27,8 @@ func TestBackgroundLookupsNameAProject(t *testing.T) {
 
 // The catalog refuses every other way to write the spec of a resource (docs/decisions/0116).
 func TestOnlyTheWritePathWritesSpecs(t *testing.T) {
-	for name, found := range matchesOutside(t, `\.(Create|Put)Unchecked\b`, "internal/resource/standard/") {
+	const bypass = `\.(Create|Put)Unchecked\b|\.(Networks|Firewall|FloatingIPs|Notifiers)\.(Create|Put)\(ctx`
+	for name, found := range matchesOutside(t, bypass, "internal/resource/standard/") {
 		t.Errorf("%s: %s bypasses the rules of the kind: use standard.Write", name, found)
 	}
 }

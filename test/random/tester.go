@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -148,7 +149,7 @@ func (t *Tester) run(ctx context.Context, number int, step Step) error {
 	if err != nil {
 		return err
 	}
-	if permissionOf(step.RPC).GetScope() == argonv1.AccessScope_ACCESS_SCOPE_PROJECT {
+	if schema.Permission(permissionOf(step.RPC), messages[0]).GetScope() == argonv1.AccessScope_ACCESS_SCOPE_PROJECT {
 		s.token = t.tokens[step.Project]
 	}
 	if req, ok := messages[0].(*argonv1.ApplyRequest); ok {

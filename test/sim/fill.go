@@ -62,7 +62,7 @@ func createBatch(ctx context.Context, store *catalog.Store, records []proto.Mess
 	for attempt := 1; ; attempt++ {
 		txn := store.Txn()
 		for _, r := range records {
-			txn.Create(r)
+			txn.CreateUnchecked(r)
 		}
 		err := txn.Commit(ctx)
 		if err == nil || attempt > 1 && errors.Is(err, catalog.ErrExists) {

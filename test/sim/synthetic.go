@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -50,7 +51,7 @@ func SyntheticState(servers, networkSize int) *catalog.State {
 		st.Leases.Put(ID("s", s), &argonv1.Lease{ServerId: ID("s", s), Revision: 1})
 	}
 	for n := range (servers*MachinesEach + networkSize - 1) / networkSize {
-		st.Networks.Put(ID("n", n), &argonv1.Network{
+		st.Networks.Put(ID("n", n), &catalogv1.Network{
 			Meta: meta("n", n), Vni: uint32(n + 1), Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/9"}}}},
 		})
 	}

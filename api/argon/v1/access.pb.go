@@ -699,7 +699,7 @@ func (x *Group) GetStatus() *GroupStatus {
 
 type GroupStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The names of the users in the group, including those that the identity provider puts there.
+	// The names of the users in the group, including the members of its OIDC groups.
 	Members       []string `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -926,13 +926,14 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\x15argon/v1/access.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"X\n" +
 	"\aProject\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
-	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProjectSpecR\x04spec\"\xae\x01\n" +
+	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProjectSpecR\x04spec\"\xbf\x01\n" +
 	"\vProjectSpec\x12 \n" +
 	"\vdescription\x18\x01 \x01(\tR\vdescription\x12%\n" +
 	"\x05quota\x18\x02 \x01(\v2\x0f.argon.v1.QuotaR\x05quota\x125\n" +
 	"\vhost_access\x18\x03 \x03(\x0e2\x14.argon.v1.HostAccessR\n" +
-	"hostAccess\x12\x1f\n" +
-	"\vnetwork_ids\x18\x04 \x03(\tR\n" +
+	"hostAccess\x120\n" +
+	"\vnetwork_ids\x18\x04 \x03(\tB\x0f\x9a\xb5\x18\v\n" +
+	"\anetwork\x18\x01R\n" +
 	"networkIds\"\xbd\x01\n" +
 	"\x05Quota\x12\x17\n" +
 	"\x04cpus\x18\x01 \x01(\x04H\x00R\x04cpus\x88\x01\x01\x12&\n" +

@@ -495,7 +495,7 @@ type PlanApplyRequest struct {
 	// fails with ERROR_REASON_PROTECTED if such a resource has deletion protection. Labels that a clone
 	// inherited (Meta.inherited_labels) do not count.
 	PruneSelector map[string]string `protobuf:"bytes,2,rep,name=prune_selector,json=pruneSelector,proto3" json:"prune_selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Plan the removal of the resources that the files define, and of those that match prune_selector.
+	// Plan the removal of the resources that the files define, or that match prune_selector.
 	// Nothing is created or updated. With a selector, the files are optional.
 	Delete bool `protobuf:"varint,10,opt,name=delete,proto3" json:"delete,omitempty"`
 	// Remove no volume and no share, and keep the disks of removed machines.

@@ -54,7 +54,10 @@ type Meta struct {
 	// the cluster. It never changes.
 	Project string `protobuf:"bytes,10,opt,name=project,proto3" json:"project,omitempty"`
 	// Increases with each change of the spec. Only the kinds in Resource maintain it.
-	Generation    int64 `protobuf:"varint,11,opt,name=generation,proto3" json:"generation,omitempty"`
+	Generation int64 `protobuf:"varint,11,opt,name=generation,proto3" json:"generation,omitempty"`
+	// The resource has been deleted, and remains until its cleanup has finished. Only the kinds in Resource
+	// have it. Not stored.
+	Deleting      bool `protobuf:"varint,12,opt,name=deleting,proto3" json:"deleting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -164,6 +167,13 @@ func (x *Meta) GetGeneration() int64 {
 		return x.Generation
 	}
 	return 0
+}
+
+func (x *Meta) GetDeleting() bool {
+	if x != nil {
+		return x.Deleting
+	}
+	return false
 }
 
 // Change records who changed a record.
@@ -376,7 +386,7 @@ var File_argon_v1_meta_proto protoreflect.FileDescriptor
 
 const file_argon_v1_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdf\x03\n" +
+	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfb\x03\n" +
 	"\x04Meta\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -392,7 +402,8 @@ const file_argon_v1_meta_proto_rawDesc = "" +
 	" \x01(\tR\aproject\x12\x1e\n" +
 	"\n" +
 	"generation\x18\v \x01(\x03R\n" +
-	"generation\x1a9\n" +
+	"generation\x12\x1a\n" +
+	"\bdeleting\x18\f \x01(\bR\bdeleting\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"m\n" +

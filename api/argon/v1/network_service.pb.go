@@ -11,7 +11,6 @@ package argonv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -23,736 +22,6 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
-
-type NetworkView struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Network *Network               `protobuf:"bytes,1,opt,name=network,proto3" json:"network,omitempty"`
-	// The number of interfaces in the network.
-	Interfaces uint32 `protobuf:"varint,2,opt,name=interfaces,proto3" json:"interfaces,omitempty"`
-	// The names of the servers that have no bridge for the network and therefore run none of its
-	// machines.
-	UnavailableServers []string `protobuf:"bytes,3,rep,name=unavailable_servers,json=unavailableServers,proto3" json:"unavailable_servers,omitempty"`
-	// The reasons why the network is unavailable on the servers in unavailable_servers. Each server
-	// that reports a reason has one line, which includes the server's name.
-	Problems []string `protobuf:"bytes,4,rep,name=problems,proto3" json:"problems,omitempty"`
-	// Security risks of the network's configuration, one line each.
-	Warnings      []string `protobuf:"bytes,70,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *NetworkView) Reset() {
-	*x = NetworkView{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *NetworkView) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*NetworkView) ProtoMessage() {}
-
-func (x *NetworkView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use NetworkView.ProtoReflect.Descriptor instead.
-func (*NetworkView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *NetworkView) GetNetwork() *Network {
-	if x != nil {
-		return x.Network
-	}
-	return nil
-}
-
-func (x *NetworkView) GetInterfaces() uint32 {
-	if x != nil {
-		return x.Interfaces
-	}
-	return 0
-}
-
-func (x *NetworkView) GetUnavailableServers() []string {
-	if x != nil {
-		return x.UnavailableServers
-	}
-	return nil
-}
-
-func (x *NetworkView) GetProblems() []string {
-	if x != nil {
-		return x.Problems
-	}
-	return nil
-}
-
-func (x *NetworkView) GetWarnings() []string {
-	if x != nil {
-		return x.Warnings
-	}
-	return nil
-}
-
-// NetworkMember is one machine's interface in a network.
-type NetworkMember struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Machine   string                 `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
-	Mac       string                 `protobuf:"bytes,2,opt,name=mac,proto3" json:"mac,omitempty"`
-	Addresses []string               `protobuf:"bytes,3,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	// The server that the machine is assigned to, if any.
-	Server string `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
-	// The number of packets that anti-spoofing has dropped since the workload was assigned to its
-	// server. Unset unless counters were requested and the server responded.
-	SpoofedPackets *uint64 `protobuf:"varint,5,opt,name=spoofed_packets,json=spoofedPackets,proto3,oneof" json:"spoofed_packets,omitempty"`
-	// The NIC's additional DNS names.
-	Aliases       []string `protobuf:"bytes,6,rep,name=aliases,proto3" json:"aliases,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *NetworkMember) Reset() {
-	*x = NetworkMember{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *NetworkMember) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*NetworkMember) ProtoMessage() {}
-
-func (x *NetworkMember) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use NetworkMember.ProtoReflect.Descriptor instead.
-func (*NetworkMember) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *NetworkMember) GetMachine() string {
-	if x != nil {
-		return x.Machine
-	}
-	return ""
-}
-
-func (x *NetworkMember) GetMac() string {
-	if x != nil {
-		return x.Mac
-	}
-	return ""
-}
-
-func (x *NetworkMember) GetAddresses() []string {
-	if x != nil {
-		return x.Addresses
-	}
-	return nil
-}
-
-func (x *NetworkMember) GetServer() string {
-	if x != nil {
-		return x.Server
-	}
-	return ""
-}
-
-func (x *NetworkMember) GetSpoofedPackets() uint64 {
-	if x != nil && x.SpoofedPackets != nil {
-		return *x.SpoofedPackets
-	}
-	return 0
-}
-
-func (x *NetworkMember) GetAliases() []string {
-	if x != nil {
-		return x.Aliases
-	}
-	return nil
-}
-
-type CreateNetworkRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// If the spec has no subnets, a free subnet is chosen.
-	Spec          *NetworkSpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	Labels        map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateNetworkRequest) Reset() {
-	*x = CreateNetworkRequest{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateNetworkRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateNetworkRequest) ProtoMessage() {}
-
-func (x *CreateNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateNetworkRequest.ProtoReflect.Descriptor instead.
-func (*CreateNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *CreateNetworkRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateNetworkRequest) GetSpec() *NetworkSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *CreateNetworkRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-type CreateNetworkResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Network       *NetworkView           `protobuf:"bytes,1,opt,name=network,proto3" json:"network,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateNetworkResponse) Reset() {
-	*x = CreateNetworkResponse{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateNetworkResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateNetworkResponse) ProtoMessage() {}
-
-func (x *CreateNetworkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateNetworkResponse.ProtoReflect.Descriptor instead.
-func (*CreateNetworkResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *CreateNetworkResponse) GetNetwork() *NetworkView {
-	if x != nil {
-		return x.Network
-	}
-	return nil
-}
-
-type ListNetworksRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The maximum number of results per page, at most 1000. 0 returns all results.
-	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// The next_page_token of the previous page. All other fields must be unchanged.
-	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// Return only objects whose names start with this prefix.
-	NamePrefix    string `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListNetworksRequest) Reset() {
-	*x = ListNetworksRequest{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListNetworksRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListNetworksRequest) ProtoMessage() {}
-
-func (x *ListNetworksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListNetworksRequest.ProtoReflect.Descriptor instead.
-func (*ListNetworksRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *ListNetworksRequest) GetPageSize() uint32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-func (x *ListNetworksRequest) GetPageToken() string {
-	if x != nil {
-		return x.PageToken
-	}
-	return ""
-}
-
-func (x *ListNetworksRequest) GetNamePrefix() string {
-	if x != nil {
-		return x.NamePrefix
-	}
-	return ""
-}
-
-type ListNetworksResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Networks []*NetworkView         `protobuf:"bytes,1,rep,name=networks,proto3" json:"networks,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListNetworksResponse) Reset() {
-	*x = ListNetworksResponse{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListNetworksResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListNetworksResponse) ProtoMessage() {}
-
-func (x *ListNetworksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListNetworksResponse.ProtoReflect.Descriptor instead.
-func (*ListNetworksResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *ListNetworksResponse) GetNetworks() []*NetworkView {
-	if x != nil {
-		return x.Networks
-	}
-	return nil
-}
-
-func (x *ListNetworksResponse) GetNextPageToken() string {
-	if x != nil {
-		return x.NextPageToken
-	}
-	return ""
-}
-
-type GetNetworkRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Ask the members' servers for NetworkMember.spoofed_packets.
-	Counters      bool `protobuf:"varint,2,opt,name=counters,proto3" json:"counters,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetNetworkRequest) Reset() {
-	*x = GetNetworkRequest{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetNetworkRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetNetworkRequest) ProtoMessage() {}
-
-func (x *GetNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetNetworkRequest.ProtoReflect.Descriptor instead.
-func (*GetNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *GetNetworkRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *GetNetworkRequest) GetCounters() bool {
-	if x != nil {
-		return x.Counters
-	}
-	return false
-}
-
-type GetNetworkResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Network *NetworkView           `protobuf:"bytes,1,opt,name=network,proto3" json:"network,omitempty"`
-	// Sorted by address.
-	Members       []*NetworkMember `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetNetworkResponse) Reset() {
-	*x = GetNetworkResponse{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetNetworkResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetNetworkResponse) ProtoMessage() {}
-
-func (x *GetNetworkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetNetworkResponse.ProtoReflect.Descriptor instead.
-func (*GetNetworkResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *GetNetworkResponse) GetNetwork() *NetworkView {
-	if x != nil {
-		return x.Network
-	}
-	return nil
-}
-
-func (x *GetNetworkResponse) GetMembers() []*NetworkMember {
-	if x != nil {
-		return x.Members
-	}
-	return nil
-}
-
-type SetNetworkRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The new values of the fields that update_mask names.
-	Spec *NetworkSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// If unset, all fields that are set in spec are updated.
-	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,3,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
-	// If empty, the name is unchanged.
-	NewName string `protobuf:"bytes,4,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision int64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Labels to set and to remove.
-	Labels        map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	RemoveLabels  []string          `protobuf:"bytes,11,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetNetworkRequest) Reset() {
-	*x = SetNetworkRequest{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetNetworkRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetNetworkRequest) ProtoMessage() {}
-
-func (x *SetNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetNetworkRequest.ProtoReflect.Descriptor instead.
-func (*SetNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *SetNetworkRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetNetworkRequest) GetSpec() *NetworkSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetNetworkRequest) GetUpdateMask() *fieldmaskpb.FieldMask {
-	if x != nil {
-		return x.UpdateMask
-	}
-	return nil
-}
-
-func (x *SetNetworkRequest) GetNewName() string {
-	if x != nil {
-		return x.NewName
-	}
-	return ""
-}
-
-func (x *SetNetworkRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *SetNetworkRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *SetNetworkRequest) GetRemoveLabels() []string {
-	if x != nil {
-		return x.RemoveLabels
-	}
-	return nil
-}
-
-type SetNetworkResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Network       *NetworkView           `protobuf:"bytes,1,opt,name=network,proto3" json:"network,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetNetworkResponse) Reset() {
-	*x = SetNetworkResponse{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetNetworkResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetNetworkResponse) ProtoMessage() {}
-
-func (x *SetNetworkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetNetworkResponse.ProtoReflect.Descriptor instead.
-func (*SetNetworkResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *SetNetworkResponse) GetNetwork() *NetworkView {
-	if x != nil {
-		return x.Network
-	}
-	return nil
-}
-
-type RemoveNetworkRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveNetworkRequest) Reset() {
-	*x = RemoveNetworkRequest{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveNetworkRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveNetworkRequest) ProtoMessage() {}
-
-func (x *RemoveNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveNetworkRequest.ProtoReflect.Descriptor instead.
-func (*RemoveNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *RemoveNetworkRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveNetworkRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type RemoveNetworkResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveNetworkResponse) Reset() {
-	*x = RemoveNetworkResponse{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveNetworkResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveNetworkResponse) ProtoMessage() {}
-
-func (x *RemoveNetworkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveNetworkResponse.ProtoReflect.Descriptor instead.
-func (*RemoveNetworkResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{11}
-}
 
 type TraceNetworkRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -769,7 +38,7 @@ type TraceNetworkRequest struct {
 
 func (x *TraceNetworkRequest) Reset() {
 	*x = TraceNetworkRequest{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[12]
+	mi := &file_argon_v1_network_service_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -781,7 +50,7 @@ func (x *TraceNetworkRequest) String() string {
 func (*TraceNetworkRequest) ProtoMessage() {}
 
 func (x *TraceNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[12]
+	mi := &file_argon_v1_network_service_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -794,7 +63,7 @@ func (x *TraceNetworkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceNetworkRequest.ProtoReflect.Descriptor instead.
 func (*TraceNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *TraceNetworkRequest) GetFrom() string {
@@ -839,7 +108,7 @@ type TraceNetworkResponse struct {
 
 func (x *TraceNetworkResponse) Reset() {
 	*x = TraceNetworkResponse{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[13]
+	mi := &file_argon_v1_network_service_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -851,7 +120,7 @@ func (x *TraceNetworkResponse) String() string {
 func (*TraceNetworkResponse) ProtoMessage() {}
 
 func (x *TraceNetworkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[13]
+	mi := &file_argon_v1_network_service_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -864,7 +133,7 @@ func (x *TraceNetworkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceNetworkResponse.ProtoReflect.Descriptor instead.
 func (*TraceNetworkResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *TraceNetworkResponse) GetHops() []string {
@@ -892,67 +161,7 @@ var File_argon_v1_network_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\xc3\x01\n" +
-	"\vNetworkView\x12+\n" +
-	"\anetwork\x18\x01 \x01(\v2\x11.argon.v1.NetworkR\anetwork\x12\x1e\n" +
-	"\n" +
-	"interfaces\x18\x02 \x01(\rR\n" +
-	"interfaces\x12/\n" +
-	"\x13unavailable_servers\x18\x03 \x03(\tR\x12unavailableServers\x12\x1a\n" +
-	"\bproblems\x18\x04 \x03(\tR\bproblems\x12\x1a\n" +
-	"\bwarnings\x18F \x03(\tR\bwarnings\"\xcd\x01\n" +
-	"\rNetworkMember\x12\x18\n" +
-	"\amachine\x18\x01 \x01(\tR\amachine\x12\x10\n" +
-	"\x03mac\x18\x02 \x01(\tR\x03mac\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\x12\x16\n" +
-	"\x06server\x18\x04 \x01(\tR\x06server\x12,\n" +
-	"\x0fspoofed_packets\x18\x05 \x01(\x04H\x00R\x0espoofedPackets\x88\x01\x01\x12\x18\n" +
-	"\aaliases\x18\x06 \x03(\tR\aaliasesB\x12\n" +
-	"\x10_spoofed_packets\"\xd4\x01\n" +
-	"\x14CreateNetworkRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
-	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.NetworkSpecR\x04spec\x12B\n" +
-	"\x06labels\x18\n" +
-	" \x03(\v2*.argon.v1.CreateNetworkRequest.LabelsEntryR\x06labels\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"H\n" +
-	"\x15CreateNetworkResponse\x12/\n" +
-	"\anetwork\x18\x01 \x01(\v2\x15.argon.v1.NetworkViewR\anetwork\"r\n" +
-	"\x13ListNetworksRequest\x12\x1b\n" +
-	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
-	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\x12\x1f\n" +
-	"\vname_prefix\x18\x03 \x01(\tR\n" +
-	"namePrefix\"q\n" +
-	"\x14ListNetworksResponse\x121\n" +
-	"\bnetworks\x18\x01 \x03(\v2\x15.argon.v1.NetworkViewR\bnetworks\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"C\n" +
-	"\x11GetNetworkRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\bcounters\x18\x02 \x01(\bR\bcounters\"x\n" +
-	"\x12GetNetworkResponse\x12/\n" +
-	"\anetwork\x18\x01 \x01(\v2\x15.argon.v1.NetworkViewR\anetwork\x121\n" +
-	"\amembers\x18\x02 \x03(\v2\x17.argon.v1.NetworkMemberR\amembers\"\xe7\x02\n" +
-	"\x11SetNetworkRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
-	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.NetworkSpecR\x04spec\x12;\n" +
-	"\vupdate_mask\x18\x03 \x01(\v2\x1a.google.protobuf.FieldMaskR\n" +
-	"updateMask\x12\x19\n" +
-	"\bnew_name\x18\x04 \x01(\tR\anewName\x12\x1a\n" +
-	"\brevision\x18\x05 \x01(\x03R\brevision\x12?\n" +
-	"\x06labels\x18\n" +
-	" \x03(\v2'.argon.v1.SetNetworkRequest.LabelsEntryR\x06labels\x12#\n" +
-	"\rremove_labels\x18\v \x03(\tR\fremoveLabels\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"E\n" +
-	"\x12SetNetworkResponse\x12/\n" +
-	"\anetwork\x18\x01 \x01(\v2\x15.argon.v1.NetworkViewR\anetwork\"F\n" +
-	"\x14RemoveNetworkRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\x17\n" +
-	"\x15RemoveNetworkResponse\"_\n" +
+	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x19argon/v1/permission.proto\"_\n" +
 	"\x13TraceNetworkRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x12\n" +
@@ -962,20 +171,8 @@ const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\x04hops\x18\x01 \x03(\tR\x04hops\x12\x1f\n" +
 	"\vdrop_reason\x18\x02 \x01(\tR\n" +
 	"dropReason\x12$\n" +
-	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints2\xee\x04\n" +
-	"\x0eNetworkService\x12g\n" +
-	"\rCreateNetwork\x12\x1e.argon.v1.CreateNetworkRequest\x1a\x1f.argon.v1.CreateNetworkResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\anetwork\x10\x06\x18\x018\x01@\x03\x12d\n" +
-	"\fListNetworks\x12\x1d.argon.v1.ListNetworksRequest\x1a\x1e.argon.v1.ListNetworksResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\anetwork\x10\x01\x18\x018\x01@\x01\x12^\n" +
-	"\n" +
-	"GetNetwork\x12\x1b.argon.v1.GetNetworkRequest\x1a\x1c.argon.v1.GetNetworkResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\anetwork\x10\x01\x18\x018\x01@\x01\x12^\n" +
-	"\n" +
-	"SetNetwork\x12\x1b.argon.v1.SetNetworkRequest\x1a\x1c.argon.v1.SetNetworkResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\anetwork\x10\a\x18\x018\x01@\x03\x12g\n" +
-	"\rRemoveNetwork\x12\x1e.argon.v1.RemoveNetworkRequest\x1a\x1f.argon.v1.RemoveNetworkResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\anetwork\x10\b\x18\x018\x01@\x03\x12d\n" +
+	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints2v\n" +
+	"\x0eNetworkService\x12d\n" +
 	"\fTraceNetwork\x12\x1d.argon.v1.TraceNetworkRequest\x1a\x1e.argon.v1.TraceNetworkResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\anetwork\x10\x01\x18\x018\x01@\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
@@ -991,59 +188,21 @@ func file_argon_v1_network_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_network_service_proto_rawDescData
 }
 
-var file_argon_v1_network_service_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_argon_v1_network_service_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_argon_v1_network_service_proto_goTypes = []any{
-	(*NetworkView)(nil),           // 0: argon.v1.NetworkView
-	(*NetworkMember)(nil),         // 1: argon.v1.NetworkMember
-	(*CreateNetworkRequest)(nil),  // 2: argon.v1.CreateNetworkRequest
-	(*CreateNetworkResponse)(nil), // 3: argon.v1.CreateNetworkResponse
-	(*ListNetworksRequest)(nil),   // 4: argon.v1.ListNetworksRequest
-	(*ListNetworksResponse)(nil),  // 5: argon.v1.ListNetworksResponse
-	(*GetNetworkRequest)(nil),     // 6: argon.v1.GetNetworkRequest
-	(*GetNetworkResponse)(nil),    // 7: argon.v1.GetNetworkResponse
-	(*SetNetworkRequest)(nil),     // 8: argon.v1.SetNetworkRequest
-	(*SetNetworkResponse)(nil),    // 9: argon.v1.SetNetworkResponse
-	(*RemoveNetworkRequest)(nil),  // 10: argon.v1.RemoveNetworkRequest
-	(*RemoveNetworkResponse)(nil), // 11: argon.v1.RemoveNetworkResponse
-	(*TraceNetworkRequest)(nil),   // 12: argon.v1.TraceNetworkRequest
-	(*TraceNetworkResponse)(nil),  // 13: argon.v1.TraceNetworkResponse
-	nil,                           // 14: argon.v1.CreateNetworkRequest.LabelsEntry
-	nil,                           // 15: argon.v1.SetNetworkRequest.LabelsEntry
-	(*Network)(nil),               // 16: argon.v1.Network
-	(*NetworkSpec)(nil),           // 17: argon.v1.NetworkSpec
-	(*fieldmaskpb.FieldMask)(nil), // 18: google.protobuf.FieldMask
-	(*Hint)(nil),                  // 19: argon.v1.Hint
+	(*TraceNetworkRequest)(nil),  // 0: argon.v1.TraceNetworkRequest
+	(*TraceNetworkResponse)(nil), // 1: argon.v1.TraceNetworkResponse
+	(*Hint)(nil),                 // 2: argon.v1.Hint
 }
 var file_argon_v1_network_service_proto_depIdxs = []int32{
-	16, // 0: argon.v1.NetworkView.network:type_name -> argon.v1.Network
-	17, // 1: argon.v1.CreateNetworkRequest.spec:type_name -> argon.v1.NetworkSpec
-	14, // 2: argon.v1.CreateNetworkRequest.labels:type_name -> argon.v1.CreateNetworkRequest.LabelsEntry
-	0,  // 3: argon.v1.CreateNetworkResponse.network:type_name -> argon.v1.NetworkView
-	0,  // 4: argon.v1.ListNetworksResponse.networks:type_name -> argon.v1.NetworkView
-	0,  // 5: argon.v1.GetNetworkResponse.network:type_name -> argon.v1.NetworkView
-	1,  // 6: argon.v1.GetNetworkResponse.members:type_name -> argon.v1.NetworkMember
-	17, // 7: argon.v1.SetNetworkRequest.spec:type_name -> argon.v1.NetworkSpec
-	18, // 8: argon.v1.SetNetworkRequest.update_mask:type_name -> google.protobuf.FieldMask
-	15, // 9: argon.v1.SetNetworkRequest.labels:type_name -> argon.v1.SetNetworkRequest.LabelsEntry
-	0,  // 10: argon.v1.SetNetworkResponse.network:type_name -> argon.v1.NetworkView
-	19, // 11: argon.v1.TraceNetworkResponse.hints:type_name -> argon.v1.Hint
-	2,  // 12: argon.v1.NetworkService.CreateNetwork:input_type -> argon.v1.CreateNetworkRequest
-	4,  // 13: argon.v1.NetworkService.ListNetworks:input_type -> argon.v1.ListNetworksRequest
-	6,  // 14: argon.v1.NetworkService.GetNetwork:input_type -> argon.v1.GetNetworkRequest
-	8,  // 15: argon.v1.NetworkService.SetNetwork:input_type -> argon.v1.SetNetworkRequest
-	10, // 16: argon.v1.NetworkService.RemoveNetwork:input_type -> argon.v1.RemoveNetworkRequest
-	12, // 17: argon.v1.NetworkService.TraceNetwork:input_type -> argon.v1.TraceNetworkRequest
-	3,  // 18: argon.v1.NetworkService.CreateNetwork:output_type -> argon.v1.CreateNetworkResponse
-	5,  // 19: argon.v1.NetworkService.ListNetworks:output_type -> argon.v1.ListNetworksResponse
-	7,  // 20: argon.v1.NetworkService.GetNetwork:output_type -> argon.v1.GetNetworkResponse
-	9,  // 21: argon.v1.NetworkService.SetNetwork:output_type -> argon.v1.SetNetworkResponse
-	11, // 22: argon.v1.NetworkService.RemoveNetwork:output_type -> argon.v1.RemoveNetworkResponse
-	13, // 23: argon.v1.NetworkService.TraceNetwork:output_type -> argon.v1.TraceNetworkResponse
-	18, // [18:24] is the sub-list for method output_type
-	12, // [12:18] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	2, // 0: argon.v1.TraceNetworkResponse.hints:type_name -> argon.v1.Hint
+	0, // 1: argon.v1.NetworkService.TraceNetwork:input_type -> argon.v1.TraceNetworkRequest
+	1, // 2: argon.v1.NetworkService.TraceNetwork:output_type -> argon.v1.TraceNetworkResponse
+	2, // [2:3] is the sub-list for method output_type
+	1, // [1:2] is the sub-list for method input_type
+	1, // [1:1] is the sub-list for extension type_name
+	1, // [1:1] is the sub-list for extension extendee
+	0, // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_network_service_proto_init() }
@@ -1052,16 +211,14 @@ func file_argon_v1_network_service_proto_init() {
 		return
 	}
 	file_argon_v1_error_proto_init()
-	file_argon_v1_network_proto_init()
 	file_argon_v1_permission_proto_init()
-	file_argon_v1_network_service_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_network_service_proto_rawDesc), len(file_argon_v1_network_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   2,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -9,10 +9,10 @@
 package argonv1
 
 import (
+	_ "buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
-	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -29,14 +29,10 @@ const (
 // Notifier is a destination for notifications. It gets one message when an incident begins, and one
 // when the incident is resolved.
 type Notifier struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Meta  *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	Spec  *NotifierSpec          `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The incidents that were reported and have not been resolved.
-	OpenIncidents []*Incident            `protobuf:"bytes,3,rep,name=open_incidents,json=openIncidents,proto3" json:"open_incidents,omitempty"`
-	LastSent      *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=last_sent,json=lastSent,proto3" json:"last_sent,omitempty"`
-	// Why the last delivery failed.
-	Problem       string `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec          *NotifierSpec          `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Status        *NotifierStatus        `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -85,21 +81,78 @@ func (x *Notifier) GetSpec() *NotifierSpec {
 	return nil
 }
 
-func (x *Notifier) GetOpenIncidents() []*Incident {
+func (x *Notifier) GetStatus() *NotifierStatus {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+type NotifierStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The webhook's URL without its path and its credentials.
+	Webhook string `protobuf:"bytes,1,opt,name=webhook,proto3" json:"webhook,omitempty"`
+	// The incidents that were reported and have not been resolved.
+	OpenIncidents []*Incident            `protobuf:"bytes,2,rep,name=open_incidents,json=openIncidents,proto3" json:"open_incidents,omitempty"`
+	LastSent      *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=last_sent,json=lastSent,proto3" json:"last_sent,omitempty"`
+	// Why the last delivery failed.
+	Problem       string `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NotifierStatus) Reset() {
+	*x = NotifierStatus{}
+	mi := &file_argon_v1_notifier_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NotifierStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NotifierStatus) ProtoMessage() {}
+
+func (x *NotifierStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_notifier_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NotifierStatus.ProtoReflect.Descriptor instead.
+func (*NotifierStatus) Descriptor() ([]byte, []int) {
+	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *NotifierStatus) GetWebhook() string {
+	if x != nil {
+		return x.Webhook
+	}
+	return ""
+}
+
+func (x *NotifierStatus) GetOpenIncidents() []*Incident {
 	if x != nil {
 		return x.OpenIncidents
 	}
 	return nil
 }
 
-func (x *Notifier) GetLastSent() *timestamppb.Timestamp {
+func (x *NotifierStatus) GetLastSent() *timestamppb.Timestamp {
 	if x != nil {
 		return x.LastSent
 	}
 	return nil
 }
 
-func (x *Notifier) GetProblem() string {
+func (x *NotifierStatus) GetProblem() string {
 	if x != nil {
 		return x.Problem
 	}
@@ -119,15 +172,17 @@ type NotifierSpec struct {
 	SmtpPlaintext bool `protobuf:"varint,6,opt,name=smtp_plaintext,json=smtpPlaintext,proto3" json:"smtp_plaintext,omitempty"`
 	// The CA certificates that verify the destination. If empty, the system roots are used.
 	CaPem string `protobuf:"bytes,7,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
-	// How long a warning must last before it is reported.
-	Delay         *durationpb.Duration `protobuf:"bytes,8,opt,name=delay,proto3" json:"delay,omitempty"`
+	// How long a warning must last before it is reported. The default is 30 s.
+	Delay *durationpb.Duration `protobuf:"bytes,8,opt,name=delay,proto3" json:"delay,omitempty"`
+	// The SMTP password, or the bearer token of a webhook. It is stored encrypted. An empty value removes it.
+	Secret        *string `protobuf:"bytes,9,opt,name=secret,proto3,oneof" json:"secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NotifierSpec) Reset() {
 	*x = NotifierSpec{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[1]
+	mi := &file_argon_v1_notifier_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -139,7 +194,7 @@ func (x *NotifierSpec) String() string {
 func (*NotifierSpec) ProtoMessage() {}
 
 func (x *NotifierSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[1]
+	mi := &file_argon_v1_notifier_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -152,7 +207,7 @@ func (x *NotifierSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotifierSpec.ProtoReflect.Descriptor instead.
 func (*NotifierSpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *NotifierSpec) GetWebhookUrl() string {
@@ -211,6 +266,13 @@ func (x *NotifierSpec) GetDelay() *durationpb.Duration {
 	return nil
 }
 
+func (x *NotifierSpec) GetSecret() string {
+	if x != nil && x.Secret != nil {
+		return *x.Secret
+	}
+	return ""
+}
+
 type Incident struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Identifies the warning while its text changes.
@@ -223,7 +285,7 @@ type Incident struct {
 
 func (x *Incident) Reset() {
 	*x = Incident{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[2]
+	mi := &file_argon_v1_notifier_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -235,7 +297,7 @@ func (x *Incident) String() string {
 func (*Incident) ProtoMessage() {}
 
 func (x *Incident) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[2]
+	mi := &file_argon_v1_notifier_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -248,7 +310,7 @@ func (x *Incident) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incident.ProtoReflect.Descriptor instead.
 func (*Incident) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Incident) GetKey() string {
@@ -272,526 +334,6 @@ func (x *Incident) GetSince() *timestamppb.Timestamp {
 	return nil
 }
 
-type CreateNotifierRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *NotifierSpec          `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The SMTP password, or the bearer token of a webhook. It is stored encrypted and never returned.
-	Secret        *string `protobuf:"bytes,3,opt,name=secret,proto3,oneof" json:"secret,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateNotifierRequest) Reset() {
-	*x = CreateNotifierRequest{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateNotifierRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateNotifierRequest) ProtoMessage() {}
-
-func (x *CreateNotifierRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateNotifierRequest.ProtoReflect.Descriptor instead.
-func (*CreateNotifierRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *CreateNotifierRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateNotifierRequest) GetSpec() *NotifierSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *CreateNotifierRequest) GetSecret() string {
-	if x != nil && x.Secret != nil {
-		return *x.Secret
-	}
-	return ""
-}
-
-type CreateNotifierResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Notifier      *Notifier              `protobuf:"bytes,1,opt,name=notifier,proto3" json:"notifier,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateNotifierResponse) Reset() {
-	*x = CreateNotifierResponse{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateNotifierResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateNotifierResponse) ProtoMessage() {}
-
-func (x *CreateNotifierResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateNotifierResponse.ProtoReflect.Descriptor instead.
-func (*CreateNotifierResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *CreateNotifierResponse) GetNotifier() *Notifier {
-	if x != nil {
-		return x.Notifier
-	}
-	return nil
-}
-
-type ListNotifiersRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The maximum number of items to return. 0 returns all items.
-	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// The next_page_token of the previous page.
-	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	NamePrefix    string `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListNotifiersRequest) Reset() {
-	*x = ListNotifiersRequest{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListNotifiersRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListNotifiersRequest) ProtoMessage() {}
-
-func (x *ListNotifiersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListNotifiersRequest.ProtoReflect.Descriptor instead.
-func (*ListNotifiersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *ListNotifiersRequest) GetPageSize() uint32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-func (x *ListNotifiersRequest) GetPageToken() string {
-	if x != nil {
-		return x.PageToken
-	}
-	return ""
-}
-
-func (x *ListNotifiersRequest) GetNamePrefix() string {
-	if x != nil {
-		return x.NamePrefix
-	}
-	return ""
-}
-
-type ListNotifiersResponse struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Notifiers []*Notifier            `protobuf:"bytes,1,rep,name=notifiers,proto3" json:"notifiers,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListNotifiersResponse) Reset() {
-	*x = ListNotifiersResponse{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListNotifiersResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListNotifiersResponse) ProtoMessage() {}
-
-func (x *ListNotifiersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListNotifiersResponse.ProtoReflect.Descriptor instead.
-func (*ListNotifiersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *ListNotifiersResponse) GetNotifiers() []*Notifier {
-	if x != nil {
-		return x.Notifiers
-	}
-	return nil
-}
-
-func (x *ListNotifiersResponse) GetNextPageToken() string {
-	if x != nil {
-		return x.NextPageToken
-	}
-	return ""
-}
-
-type GetNotifierRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetNotifierRequest) Reset() {
-	*x = GetNotifierRequest{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetNotifierRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetNotifierRequest) ProtoMessage() {}
-
-func (x *GetNotifierRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetNotifierRequest.ProtoReflect.Descriptor instead.
-func (*GetNotifierRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *GetNotifierRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type GetNotifierResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Notifier      *Notifier              `protobuf:"bytes,1,opt,name=notifier,proto3" json:"notifier,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetNotifierResponse) Reset() {
-	*x = GetNotifierResponse{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetNotifierResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetNotifierResponse) ProtoMessage() {}
-
-func (x *GetNotifierResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetNotifierResponse.ProtoReflect.Descriptor instead.
-func (*GetNotifierResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *GetNotifierResponse) GetNotifier() *Notifier {
-	if x != nil {
-		return x.Notifier
-	}
-	return nil
-}
-
-type SetNotifierRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *NotifierSpec          `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The fields of spec to change. If unset, the populated fields are changed.
-	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,3,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
-	// If set, the call fails if a user has changed the record since this revision.
-	Revision int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The SMTP password, or the bearer token of a webhook. It is stored encrypted and never returned.
-	Secret        *string `protobuf:"bytes,5,opt,name=secret,proto3,oneof" json:"secret,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetNotifierRequest) Reset() {
-	*x = SetNotifierRequest{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetNotifierRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetNotifierRequest) ProtoMessage() {}
-
-func (x *SetNotifierRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetNotifierRequest.ProtoReflect.Descriptor instead.
-func (*SetNotifierRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *SetNotifierRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetNotifierRequest) GetSpec() *NotifierSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetNotifierRequest) GetUpdateMask() *fieldmaskpb.FieldMask {
-	if x != nil {
-		return x.UpdateMask
-	}
-	return nil
-}
-
-func (x *SetNotifierRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *SetNotifierRequest) GetSecret() string {
-	if x != nil && x.Secret != nil {
-		return *x.Secret
-	}
-	return ""
-}
-
-type SetNotifierResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Notifier      *Notifier              `protobuf:"bytes,1,opt,name=notifier,proto3" json:"notifier,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetNotifierResponse) Reset() {
-	*x = SetNotifierResponse{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetNotifierResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetNotifierResponse) ProtoMessage() {}
-
-func (x *SetNotifierResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetNotifierResponse.ProtoReflect.Descriptor instead.
-func (*SetNotifierResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *SetNotifierResponse) GetNotifier() *Notifier {
-	if x != nil {
-		return x.Notifier
-	}
-	return nil
-}
-
-type RemoveNotifierRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// If set, the call fails if a user has changed the record since this revision.
-	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveNotifierRequest) Reset() {
-	*x = RemoveNotifierRequest{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveNotifierRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveNotifierRequest) ProtoMessage() {}
-
-func (x *RemoveNotifierRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveNotifierRequest.ProtoReflect.Descriptor instead.
-func (*RemoveNotifierRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *RemoveNotifierRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveNotifierRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type RemoveNotifierResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveNotifierResponse) Reset() {
-	*x = RemoveNotifierResponse{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveNotifierResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveNotifierResponse) ProtoMessage() {}
-
-func (x *RemoveNotifierResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveNotifierResponse.ProtoReflect.Descriptor instead.
-func (*RemoveNotifierResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{12}
-}
-
 type TestNotifierRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -801,7 +343,7 @@ type TestNotifierRequest struct {
 
 func (x *TestNotifierRequest) Reset() {
 	*x = TestNotifierRequest{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[13]
+	mi := &file_argon_v1_notifier_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -813,7 +355,7 @@ func (x *TestNotifierRequest) String() string {
 func (*TestNotifierRequest) ProtoMessage() {}
 
 func (x *TestNotifierRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[13]
+	mi := &file_argon_v1_notifier_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -826,7 +368,7 @@ func (x *TestNotifierRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestNotifierRequest.ProtoReflect.Descriptor instead.
 func (*TestNotifierRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TestNotifierRequest) GetName() string {
@@ -844,7 +386,7 @@ type TestNotifierResponse struct {
 
 func (x *TestNotifierResponse) Reset() {
 	*x = TestNotifierResponse{}
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[14]
+	mi := &file_argon_v1_notifier_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -856,7 +398,7 @@ func (x *TestNotifierResponse) String() string {
 func (*TestNotifierResponse) ProtoMessage() {}
 
 func (x *TestNotifierResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_notifier_service_proto_msgTypes[14]
+	mi := &file_argon_v1_notifier_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -869,20 +411,24 @@ func (x *TestNotifierResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestNotifierResponse.ProtoReflect.Descriptor instead.
 func (*TestNotifierResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_notifier_service_proto_rawDescGZIP(), []int{5}
 }
 
 var File_argon_v1_notifier_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_notifier_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1fargon/v1/notifier_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe8\x01\n" +
+	"\x1fargon/v1/notifier_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa8\x01\n" +
 	"\bNotifier\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12*\n" +
-	"\x04spec\x18\x02 \x01(\v2\x16.argon.v1.NotifierSpecR\x04spec\x129\n" +
-	"\x0eopen_incidents\x18\x03 \x03(\v2\x12.argon.v1.IncidentR\ropenIncidents\x127\n" +
-	"\tlast_sent\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\blastSent\x12\x18\n" +
-	"\aproblem\x18\x05 \x01(\tR\aproblem\"\x85\x02\n" +
+	"\x04spec\x18\x02 \x01(\v2\x16.argon.v1.NotifierSpecR\x04spec\x120\n" +
+	"\x06status\x18\x03 \x01(\v2\x18.argon.v1.NotifierStatusR\x06status:\x1a\x92\xb5\x18\x16\n" +
+	"\bnotifier\x12\x048\x02@\x04\x1a\x048\x02@\x04\"\xb8\x01\n" +
+	"\x0eNotifierStatus\x12\x18\n" +
+	"\awebhook\x18\x01 \x01(\tR\awebhook\x129\n" +
+	"\x0eopen_incidents\x18\x02 \x03(\v2\x12.argon.v1.IncidentR\ropenIncidents\x127\n" +
+	"\tlast_sent\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\blastSent\x12\x18\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\"\xd5\x02\n" +
 	"\fNotifierSpec\x12$\n" +
 	"\vwebhook_url\x18\x01 \x01(\tB\x03\x80\x01\x01R\n" +
 	"webhookUrl\x12\x1f\n" +
@@ -892,60 +438,18 @@ const file_argon_v1_notifier_service_proto_rawDesc = "" +
 	"\x04from\x18\x04 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x05 \x03(\tR\x02to\x12%\n" +
 	"\x0esmtp_plaintext\x18\x06 \x01(\bR\rsmtpPlaintext\x12\x15\n" +
-	"\x06ca_pem\x18\a \x01(\tR\x05caPem\x12/\n" +
-	"\x05delay\x18\b \x01(\v2\x19.google.protobuf.DurationR\x05delay\"b\n" +
+	"\x06ca_pem\x18\a \x01(\tR\x05caPem\x12?\n" +
+	"\x05delay\x18\b \x01(\v2\x19.google.protobuf.DurationB\x0e\xbaH\v\xaa\x01\b\"\x04\b\x80\xa3\x052\x00R\x05delay\x123\n" +
+	"\x06secret\x18\t \x01(\tB\x16\xbaH\x10r\x0e(\x80@2\t^\\P{Cc}*$\x80\x01\x01H\x00R\x06secret\x88\x01\x01B\t\n" +
+	"\a_secret\"b\n" +
 	"\bIncident\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x120\n" +
-	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x84\x01\n" +
-	"\x15CreateNotifierRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
-	"\x04spec\x18\x02 \x01(\v2\x16.argon.v1.NotifierSpecR\x04spec\x12 \n" +
-	"\x06secret\x18\x03 \x01(\tB\x03\x80\x01\x01H\x00R\x06secret\x88\x01\x01B\t\n" +
-	"\a_secret\"H\n" +
-	"\x16CreateNotifierResponse\x12.\n" +
-	"\bnotifier\x18\x01 \x01(\v2\x12.argon.v1.NotifierR\bnotifier\"s\n" +
-	"\x14ListNotifiersRequest\x12\x1b\n" +
-	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
-	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\x12\x1f\n" +
-	"\vname_prefix\x18\x03 \x01(\tR\n" +
-	"namePrefix\"q\n" +
-	"\x15ListNotifiersResponse\x120\n" +
-	"\tnotifiers\x18\x01 \x03(\v2\x12.argon.v1.NotifierR\tnotifiers\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"(\n" +
-	"\x12GetNotifierRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"E\n" +
-	"\x13GetNotifierResponse\x12.\n" +
-	"\bnotifier\x18\x01 \x01(\v2\x12.argon.v1.NotifierR\bnotifier\"\xda\x01\n" +
-	"\x12SetNotifierRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
-	"\x04spec\x18\x02 \x01(\v2\x16.argon.v1.NotifierSpecR\x04spec\x12;\n" +
-	"\vupdate_mask\x18\x03 \x01(\v2\x1a.google.protobuf.FieldMaskR\n" +
-	"updateMask\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x03R\brevision\x12 \n" +
-	"\x06secret\x18\x05 \x01(\tB\x03\x80\x01\x01H\x00R\x06secret\x88\x01\x01B\t\n" +
-	"\a_secret\"E\n" +
-	"\x13SetNotifierResponse\x12.\n" +
-	"\bnotifier\x18\x01 \x01(\v2\x12.argon.v1.NotifierR\bnotifier\"G\n" +
-	"\x15RemoveNotifierRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\x18\n" +
-	"\x16RemoveNotifierResponse\")\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\")\n" +
 	"\x13TestNotifierRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x16\n" +
-	"\x14TestNotifierResponse2\x84\x05\n" +
-	"\x0fNotifierService\x12k\n" +
-	"\x0eCreateNotifier\x12\x1f.argon.v1.CreateNotifierRequest\x1a .argon.v1.CreateNotifierResponse\"\x16\x8a\xb5\x18\x12\n" +
-	"\bnotifier\x10\x06\x18\x018\x02@\x04\x12h\n" +
-	"\rListNotifiers\x12\x1e.argon.v1.ListNotifiersRequest\x1a\x1f.argon.v1.ListNotifiersResponse\"\x16\x8a\xb5\x18\x12\n" +
-	"\bnotifier\x10\x01\x18\x018\x02@\x04\x12b\n" +
-	"\vGetNotifier\x12\x1c.argon.v1.GetNotifierRequest\x1a\x1d.argon.v1.GetNotifierResponse\"\x16\x8a\xb5\x18\x12\n" +
-	"\bnotifier\x10\x01\x18\x018\x02@\x04\x12b\n" +
-	"\vSetNotifier\x12\x1c.argon.v1.SetNotifierRequest\x1a\x1d.argon.v1.SetNotifierResponse\"\x16\x8a\xb5\x18\x12\n" +
-	"\bnotifier\x10\a\x18\x018\x02@\x04\x12k\n" +
-	"\x0eRemoveNotifier\x12\x1f.argon.v1.RemoveNotifierRequest\x1a .argon.v1.RemoveNotifierResponse\"\x16\x8a\xb5\x18\x12\n" +
-	"\bnotifier\x10\b\x18\x018\x02@\x04\x12e\n" +
+	"\x14TestNotifierResponse2x\n" +
+	"\x0fNotifierService\x12e\n" +
 	"\fTestNotifier\x12\x1d.argon.v1.TestNotifierRequest\x1a\x1e.argon.v1.TestNotifierResponse\"\x16\x8a\xb5\x18\x12\n" +
 	"\bnotifier\x10\x05\x18\x018\x02@\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
@@ -961,59 +465,33 @@ func file_argon_v1_notifier_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_notifier_service_proto_rawDescData
 }
 
-var file_argon_v1_notifier_service_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_argon_v1_notifier_service_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_argon_v1_notifier_service_proto_goTypes = []any{
-	(*Notifier)(nil),               // 0: argon.v1.Notifier
-	(*NotifierSpec)(nil),           // 1: argon.v1.NotifierSpec
-	(*Incident)(nil),               // 2: argon.v1.Incident
-	(*CreateNotifierRequest)(nil),  // 3: argon.v1.CreateNotifierRequest
-	(*CreateNotifierResponse)(nil), // 4: argon.v1.CreateNotifierResponse
-	(*ListNotifiersRequest)(nil),   // 5: argon.v1.ListNotifiersRequest
-	(*ListNotifiersResponse)(nil),  // 6: argon.v1.ListNotifiersResponse
-	(*GetNotifierRequest)(nil),     // 7: argon.v1.GetNotifierRequest
-	(*GetNotifierResponse)(nil),    // 8: argon.v1.GetNotifierResponse
-	(*SetNotifierRequest)(nil),     // 9: argon.v1.SetNotifierRequest
-	(*SetNotifierResponse)(nil),    // 10: argon.v1.SetNotifierResponse
-	(*RemoveNotifierRequest)(nil),  // 11: argon.v1.RemoveNotifierRequest
-	(*RemoveNotifierResponse)(nil), // 12: argon.v1.RemoveNotifierResponse
-	(*TestNotifierRequest)(nil),    // 13: argon.v1.TestNotifierRequest
-	(*TestNotifierResponse)(nil),   // 14: argon.v1.TestNotifierResponse
-	(*Meta)(nil),                   // 15: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil),  // 16: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),    // 17: google.protobuf.Duration
-	(*fieldmaskpb.FieldMask)(nil),  // 18: google.protobuf.FieldMask
+	(*Notifier)(nil),              // 0: argon.v1.Notifier
+	(*NotifierStatus)(nil),        // 1: argon.v1.NotifierStatus
+	(*NotifierSpec)(nil),          // 2: argon.v1.NotifierSpec
+	(*Incident)(nil),              // 3: argon.v1.Incident
+	(*TestNotifierRequest)(nil),   // 4: argon.v1.TestNotifierRequest
+	(*TestNotifierResponse)(nil),  // 5: argon.v1.TestNotifierResponse
+	(*Meta)(nil),                  // 6: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 8: google.protobuf.Duration
 }
 var file_argon_v1_notifier_service_proto_depIdxs = []int32{
-	15, // 0: argon.v1.Notifier.meta:type_name -> argon.v1.Meta
-	1,  // 1: argon.v1.Notifier.spec:type_name -> argon.v1.NotifierSpec
-	2,  // 2: argon.v1.Notifier.open_incidents:type_name -> argon.v1.Incident
-	16, // 3: argon.v1.Notifier.last_sent:type_name -> google.protobuf.Timestamp
-	17, // 4: argon.v1.NotifierSpec.delay:type_name -> google.protobuf.Duration
-	16, // 5: argon.v1.Incident.since:type_name -> google.protobuf.Timestamp
-	1,  // 6: argon.v1.CreateNotifierRequest.spec:type_name -> argon.v1.NotifierSpec
-	0,  // 7: argon.v1.CreateNotifierResponse.notifier:type_name -> argon.v1.Notifier
-	0,  // 8: argon.v1.ListNotifiersResponse.notifiers:type_name -> argon.v1.Notifier
-	0,  // 9: argon.v1.GetNotifierResponse.notifier:type_name -> argon.v1.Notifier
-	1,  // 10: argon.v1.SetNotifierRequest.spec:type_name -> argon.v1.NotifierSpec
-	18, // 11: argon.v1.SetNotifierRequest.update_mask:type_name -> google.protobuf.FieldMask
-	0,  // 12: argon.v1.SetNotifierResponse.notifier:type_name -> argon.v1.Notifier
-	3,  // 13: argon.v1.NotifierService.CreateNotifier:input_type -> argon.v1.CreateNotifierRequest
-	5,  // 14: argon.v1.NotifierService.ListNotifiers:input_type -> argon.v1.ListNotifiersRequest
-	7,  // 15: argon.v1.NotifierService.GetNotifier:input_type -> argon.v1.GetNotifierRequest
-	9,  // 16: argon.v1.NotifierService.SetNotifier:input_type -> argon.v1.SetNotifierRequest
-	11, // 17: argon.v1.NotifierService.RemoveNotifier:input_type -> argon.v1.RemoveNotifierRequest
-	13, // 18: argon.v1.NotifierService.TestNotifier:input_type -> argon.v1.TestNotifierRequest
-	4,  // 19: argon.v1.NotifierService.CreateNotifier:output_type -> argon.v1.CreateNotifierResponse
-	6,  // 20: argon.v1.NotifierService.ListNotifiers:output_type -> argon.v1.ListNotifiersResponse
-	8,  // 21: argon.v1.NotifierService.GetNotifier:output_type -> argon.v1.GetNotifierResponse
-	10, // 22: argon.v1.NotifierService.SetNotifier:output_type -> argon.v1.SetNotifierResponse
-	12, // 23: argon.v1.NotifierService.RemoveNotifier:output_type -> argon.v1.RemoveNotifierResponse
-	14, // 24: argon.v1.NotifierService.TestNotifier:output_type -> argon.v1.TestNotifierResponse
-	19, // [19:25] is the sub-list for method output_type
-	13, // [13:19] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	6, // 0: argon.v1.Notifier.meta:type_name -> argon.v1.Meta
+	2, // 1: argon.v1.Notifier.spec:type_name -> argon.v1.NotifierSpec
+	1, // 2: argon.v1.Notifier.status:type_name -> argon.v1.NotifierStatus
+	3, // 3: argon.v1.NotifierStatus.open_incidents:type_name -> argon.v1.Incident
+	7, // 4: argon.v1.NotifierStatus.last_sent:type_name -> google.protobuf.Timestamp
+	8, // 5: argon.v1.NotifierSpec.delay:type_name -> google.protobuf.Duration
+	7, // 6: argon.v1.Incident.since:type_name -> google.protobuf.Timestamp
+	4, // 7: argon.v1.NotifierService.TestNotifier:input_type -> argon.v1.TestNotifierRequest
+	5, // 8: argon.v1.NotifierService.TestNotifier:output_type -> argon.v1.TestNotifierResponse
+	8, // [8:9] is the sub-list for method output_type
+	7, // [7:8] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_notifier_service_proto_init() }
@@ -1023,15 +501,15 @@ func file_argon_v1_notifier_service_proto_init() {
 	}
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_permission_proto_init()
-	file_argon_v1_notifier_service_proto_msgTypes[3].OneofWrappers = []any{}
-	file_argon_v1_notifier_service_proto_msgTypes[9].OneofWrappers = []any{}
+	file_argon_v1_rules_proto_init()
+	file_argon_v1_notifier_service_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_notifier_service_proto_rawDesc), len(file_argon_v1_notifier_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -33,6 +33,10 @@ type Resource struct {
 	//	*Resource_DevicePool
 	//	*Resource_BackupPolicy
 	//	*Resource_Group
+	//	*Resource_Network
+	//	*Resource_FirewallRule
+	//	*Resource_FloatingIp
+	//	*Resource_Notifier
 	Kind          isResource_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -102,6 +106,42 @@ func (x *Resource) GetGroup() *Group {
 	return nil
 }
 
+func (x *Resource) GetNetwork() *Network {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Network); ok {
+			return x.Network
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetFirewallRule() *FirewallRule {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_FirewallRule); ok {
+			return x.FirewallRule
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetFloatingIp() *FloatingIP {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_FloatingIp); ok {
+			return x.FloatingIp
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetNotifier() *Notifier {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Notifier); ok {
+			return x.Notifier
+		}
+	}
+	return nil
+}
+
 type isResource_Kind interface {
 	isResource_Kind()
 }
@@ -118,11 +158,35 @@ type Resource_Group struct {
 	Group *Group `protobuf:"bytes,3,opt,name=group,proto3,oneof"`
 }
 
+type Resource_Network struct {
+	Network *Network `protobuf:"bytes,4,opt,name=network,proto3,oneof"`
+}
+
+type Resource_FirewallRule struct {
+	FirewallRule *FirewallRule `protobuf:"bytes,5,opt,name=firewall_rule,json=firewallRule,proto3,oneof"`
+}
+
+type Resource_FloatingIp struct {
+	FloatingIp *FloatingIP `protobuf:"bytes,6,opt,name=floating_ip,json=floatingIp,proto3,oneof"`
+}
+
+type Resource_Notifier struct {
+	Notifier *Notifier `protobuf:"bytes,7,opt,name=notifier,proto3,oneof"`
+}
+
 func (*Resource_DevicePool) isResource_Kind() {}
 
 func (*Resource_BackupPolicy) isResource_Kind() {}
 
 func (*Resource_Group) isResource_Kind() {}
+
+func (*Resource_Network) isResource_Kind() {}
+
+func (*Resource_FirewallRule) isResource_Kind() {}
+
+func (*Resource_FloatingIp) isResource_Kind() {}
+
+func (*Resource_Notifier) isResource_Kind() {}
 
 type GetResourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -587,9 +651,11 @@ type UpdateResourceRequest struct {
 	Resource *Resource `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
 	// The fields to replace, such as "spec", "spec.description" or "meta.labels". If the mask is
 	// empty, the populated fields are replaced.
-	UpdateMask    *fieldmaskpb.FieldMask `protobuf:"bytes,2,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
-	RequestId     string                 `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	ValidateOnly  bool                   `protobuf:"varint,4,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	UpdateMask   *fieldmaskpb.FieldMask `protobuf:"bytes,2,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
+	RequestId    string                 `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	ValidateOnly bool                   `protobuf:"varint,4,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	// Renames the resource, if its kind allows that.
+	NewName       string `protobuf:"bytes,5,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -650,6 +716,13 @@ func (x *UpdateResourceRequest) GetValidateOnly() bool {
 		return x.ValidateOnly
 	}
 	return false
+}
+
+func (x *UpdateResourceRequest) GetNewName() string {
+	if x != nil {
+		return x.NewName
+	}
+	return ""
 }
 
 type UpdateResourceResponse struct {
@@ -821,12 +894,17 @@ var File_argon_v1_resource_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\xb3\x01\n" +
+	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\x8c\x03\n" +
 	"\bResource\x127\n" +
 	"\vdevice_pool\x18\x01 \x01(\v2\x14.argon.v1.DevicePoolH\x00R\n" +
 	"devicePool\x12=\n" +
 	"\rbackup_policy\x18\x02 \x01(\v2\x16.argon.v1.BackupPolicyH\x00R\fbackupPolicy\x12'\n" +
-	"\x05group\x18\x03 \x01(\v2\x0f.argon.v1.GroupH\x00R\x05groupB\x06\n" +
+	"\x05group\x18\x03 \x01(\v2\x0f.argon.v1.GroupH\x00R\x05group\x12-\n" +
+	"\anetwork\x18\x04 \x01(\v2\x11.argon.v1.NetworkH\x00R\anetwork\x12=\n" +
+	"\rfirewall_rule\x18\x05 \x01(\v2\x16.argon.v1.FirewallRuleH\x00R\ffirewallRule\x127\n" +
+	"\vfloating_ip\x18\x06 \x01(\v2\x14.argon.v1.FloatingIPH\x00R\n" +
+	"floatingIp\x120\n" +
+	"\bnotifier\x18\a \x01(\v2\x12.argon.v1.NotifierH\x00R\bnotifierB\x06\n" +
 	"\x04kind\"<\n" +
 	"\x12GetResourceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
@@ -866,14 +944,15 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"d\n" +
 	"\x16CreateResourceResponse\x12.\n" +
 	"\bresource\x18\x01 \x01(\v2\x12.argon.v1.ResourceR\bresource\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xc8\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xe3\x01\n" +
 	"\x15UpdateResourceRequest\x12.\n" +
 	"\bresource\x18\x01 \x01(\v2\x12.argon.v1.ResourceR\bresource\x12;\n" +
 	"\vupdate_mask\x18\x02 \x01(\v2\x1a.google.protobuf.FieldMaskR\n" +
 	"updateMask\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x03 \x01(\tR\trequestId\x12#\n" +
-	"\rvalidate_only\x18\x04 \x01(\bR\fvalidateOnly\"d\n" +
+	"\rvalidate_only\x18\x04 \x01(\bR\fvalidateOnly\x12\x19\n" +
+	"\bnew_name\x18\x05 \x01(\tR\anewName\"d\n" +
 	"\x16UpdateResourceResponse\x12.\n" +
 	"\bresource\x18\x01 \x01(\v2\x12.argon.v1.ResourceR\bresource\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x9f\x01\n" +
@@ -931,39 +1010,47 @@ var file_argon_v1_resource_service_proto_goTypes = []any{
 	(*DevicePool)(nil),             // 15: argon.v1.DevicePool
 	(*BackupPolicy)(nil),           // 16: argon.v1.BackupPolicy
 	(*Group)(nil),                  // 17: argon.v1.Group
-	(*fieldmaskpb.FieldMask)(nil),  // 18: google.protobuf.FieldMask
+	(*Network)(nil),                // 18: argon.v1.Network
+	(*FirewallRule)(nil),           // 19: argon.v1.FirewallRule
+	(*FloatingIP)(nil),             // 20: argon.v1.FloatingIP
+	(*Notifier)(nil),               // 21: argon.v1.Notifier
+	(*fieldmaskpb.FieldMask)(nil),  // 22: google.protobuf.FieldMask
 }
 var file_argon_v1_resource_service_proto_depIdxs = []int32{
 	15, // 0: argon.v1.Resource.device_pool:type_name -> argon.v1.DevicePool
 	16, // 1: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
 	17, // 2: argon.v1.Resource.group:type_name -> argon.v1.Group
-	0,  // 3: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
-	13, // 4: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
-	0,  // 5: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
-	14, // 6: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
-	0,  // 7: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
-	0,  // 8: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
-	0,  // 9: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
-	0,  // 10: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
-	18, // 11: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
-	0,  // 12: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
-	1,  // 13: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
-	3,  // 14: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
-	5,  // 15: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
-	7,  // 16: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
-	9,  // 17: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
-	11, // 18: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
-	2,  // 19: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
-	4,  // 20: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
-	6,  // 21: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
-	8,  // 22: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
-	10, // 23: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
-	12, // 24: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
-	19, // [19:25] is the sub-list for method output_type
-	13, // [13:19] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	18, // 3: argon.v1.Resource.network:type_name -> argon.v1.Network
+	19, // 4: argon.v1.Resource.firewall_rule:type_name -> argon.v1.FirewallRule
+	20, // 5: argon.v1.Resource.floating_ip:type_name -> argon.v1.FloatingIP
+	21, // 6: argon.v1.Resource.notifier:type_name -> argon.v1.Notifier
+	0,  // 7: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
+	13, // 8: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
+	0,  // 9: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
+	14, // 10: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
+	0,  // 11: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
+	0,  // 12: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
+	0,  // 13: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
+	0,  // 14: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
+	22, // 15: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
+	0,  // 16: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
+	1,  // 17: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
+	3,  // 18: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
+	5,  // 19: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
+	7,  // 20: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
+	9,  // 21: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
+	11, // 22: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
+	2,  // 23: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
+	4,  // 24: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
+	6,  // 25: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
+	8,  // 26: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
+	10, // 27: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
+	12, // 28: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
+	23, // [23:29] is the sub-list for method output_type
+	17, // [17:23] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_resource_service_proto_init() }
@@ -974,11 +1061,19 @@ func file_argon_v1_resource_service_proto_init() {
 	file_argon_v1_access_proto_init()
 	file_argon_v1_backup_proto_init()
 	file_argon_v1_device_pool_proto_init()
+	file_argon_v1_firewall_proto_init()
+	file_argon_v1_floating_ip_proto_init()
+	file_argon_v1_network_proto_init()
+	file_argon_v1_notifier_service_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_resource_service_proto_msgTypes[0].OneofWrappers = []any{
 		(*Resource_DevicePool)(nil),
 		(*Resource_BackupPolicy)(nil),
 		(*Resource_Group)(nil),
+		(*Resource_Network)(nil),
+		(*Resource_FirewallRule)(nil),
+		(*Resource_FloatingIp)(nil),
+		(*Resource_Notifier)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -261,7 +261,7 @@ func (x *WatchedObject) GetCheckpoint() *CheckpointView {
 	return nil
 }
 
-func (x *WatchedObject) GetNetwork() *NetworkView {
+func (x *WatchedObject) GetNetwork() *Network {
 	if x != nil {
 		if x, ok := x.View.(*WatchedObject_Network); ok {
 			return x.Network
@@ -270,7 +270,7 @@ func (x *WatchedObject) GetNetwork() *NetworkView {
 	return nil
 }
 
-func (x *WatchedObject) GetFloatingIp() *FloatingIPView {
+func (x *WatchedObject) GetFloatingIp() *FloatingIP {
 	if x != nil {
 		if x, ok := x.View.(*WatchedObject_FloatingIp); ok {
 			return x.FloatingIp
@@ -279,7 +279,7 @@ func (x *WatchedObject) GetFloatingIp() *FloatingIPView {
 	return nil
 }
 
-func (x *WatchedObject) GetFirewallRule() *FirewallRuleView {
+func (x *WatchedObject) GetFirewallRule() *FirewallRule {
 	if x != nil {
 		if x, ok := x.View.(*WatchedObject_FirewallRule); ok {
 			return x.FirewallRule
@@ -363,15 +363,15 @@ type WatchedObject_Checkpoint struct {
 }
 
 type WatchedObject_Network struct {
-	Network *NetworkView `protobuf:"bytes,8,opt,name=network,proto3,oneof"`
+	Network *Network `protobuf:"bytes,8,opt,name=network,proto3,oneof"`
 }
 
 type WatchedObject_FloatingIp struct {
-	FloatingIp *FloatingIPView `protobuf:"bytes,9,opt,name=floating_ip,json=floatingIp,proto3,oneof"`
+	FloatingIp *FloatingIP `protobuf:"bytes,9,opt,name=floating_ip,json=floatingIp,proto3,oneof"`
 }
 
 type WatchedObject_FirewallRule struct {
-	FirewallRule *FirewallRuleView `protobuf:"bytes,10,opt,name=firewall_rule,json=firewallRule,proto3,oneof"`
+	FirewallRule *FirewallRule `protobuf:"bytes,10,opt,name=firewall_rule,json=firewallRule,proto3,oneof"`
 }
 
 type WatchedObject_Secret struct {
@@ -426,7 +426,7 @@ var File_argon_v1_watch_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/watch_service.proto\x12\bargon.v1\x1a\x1dargon/v1/access_service.proto\x1a\x1aargon/v1/app_service.proto\x1a!argon/v1/checkpoint_service.proto\x1a\x1eargon/v1/cluster_service.proto\x1a\x14argon/v1/event.proto\x1a\x1fargon/v1/firewall_service.proto\x1a\"argon/v1/floating_ip_service.proto\x1a\x14argon/v1/image.proto\x1a\x1eargon/v1/machine_service.proto\x1a\x1eargon/v1/network_service.proto\x1a\x19argon/v1/permission.proto\x1a\x1dargon/v1/secret_service.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1cargon/v1/share_service.proto\x1a\x1cargon/v1/store_service.proto\x1a\x1bargon/v1/task_service.proto\x1a\x1dargon/v1/volume_service.proto\"\x15\n" +
+	"\x1cargon/v1/watch_service.proto\x12\bargon.v1\x1a\x1dargon/v1/access_service.proto\x1a\x1aargon/v1/app_service.proto\x1a!argon/v1/checkpoint_service.proto\x1a\x1eargon/v1/cluster_service.proto\x1a\x14argon/v1/event.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x1eargon/v1/machine_service.proto\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a\x1dargon/v1/secret_service.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1cargon/v1/share_service.proto\x1a\x1cargon/v1/store_service.proto\x1a\x1bargon/v1/task_service.proto\x1a\x1dargon/v1/volume_service.proto\"\x15\n" +
 	"\x13WatchClusterRequest\"\xdd\x01\n" +
 	"\x14WatchClusterResponse\x121\n" +
 	"\aobjects\x18\x01 \x03(\v2\x17.argon.v1.WatchedObjectR\aobjects\x12\x1f\n" +
@@ -434,7 +434,7 @@ const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"removedIds\x12\x16\n" +
 	"\x06synced\x18\x03 \x01(\bR\x06synced\x120\n" +
 	"\x06status\x18\x04 \x01(\v2\x18.argon.v1.StatusResponseR\x06status\x12'\n" +
-	"\x06events\x18\x05 \x03(\v2\x0f.argon.v1.EventR\x06events\"\xdc\x05\n" +
+	"\x06events\x18\x05 \x03(\v2\x0f.argon.v1.EventR\x06events\"\xd0\x05\n" +
 	"\rWatchedObject\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x121\n" +
 	"\amachine\x18\x02 \x01(\v2\x15.argon.v1.MachineViewH\x00R\amachine\x12%\n" +
@@ -444,12 +444,12 @@ const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"\x05image\x18\x06 \x01(\v2\x0f.argon.v1.ImageH\x00R\x05image\x12:\n" +
 	"\n" +
 	"checkpoint\x18\a \x01(\v2\x18.argon.v1.CheckpointViewH\x00R\n" +
-	"checkpoint\x121\n" +
-	"\anetwork\x18\b \x01(\v2\x15.argon.v1.NetworkViewH\x00R\anetwork\x12;\n" +
-	"\vfloating_ip\x18\t \x01(\v2\x18.argon.v1.FloatingIPViewH\x00R\n" +
-	"floatingIp\x12A\n" +
+	"checkpoint\x12-\n" +
+	"\anetwork\x18\b \x01(\v2\x11.argon.v1.NetworkH\x00R\anetwork\x127\n" +
+	"\vfloating_ip\x18\t \x01(\v2\x14.argon.v1.FloatingIPH\x00R\n" +
+	"floatingIp\x12=\n" +
 	"\rfirewall_rule\x18\n" +
-	" \x01(\v2\x1a.argon.v1.FirewallRuleViewH\x00R\ffirewallRule\x12.\n" +
+	" \x01(\v2\x16.argon.v1.FirewallRuleH\x00R\ffirewallRule\x12.\n" +
 	"\x06secret\x18\v \x01(\v2\x14.argon.v1.SecretViewH\x00R\x06secret\x12.\n" +
 	"\x06server\x18\f \x01(\v2\x14.argon.v1.ServerViewH\x00R\x06server\x12+\n" +
 	"\x05store\x18\r \x01(\v2\x13.argon.v1.StoreViewH\x00R\x05store\x121\n" +
@@ -485,9 +485,9 @@ var file_argon_v1_watch_service_proto_goTypes = []any{
 	(*VolumeView)(nil),           // 8: argon.v1.VolumeView
 	(*Image)(nil),                // 9: argon.v1.Image
 	(*CheckpointView)(nil),       // 10: argon.v1.CheckpointView
-	(*NetworkView)(nil),          // 11: argon.v1.NetworkView
-	(*FloatingIPView)(nil),       // 12: argon.v1.FloatingIPView
-	(*FirewallRuleView)(nil),     // 13: argon.v1.FirewallRuleView
+	(*Network)(nil),              // 11: argon.v1.Network
+	(*FloatingIP)(nil),           // 12: argon.v1.FloatingIP
+	(*FirewallRule)(nil),         // 13: argon.v1.FirewallRule
 	(*SecretView)(nil),           // 14: argon.v1.SecretView
 	(*ServerView)(nil),           // 15: argon.v1.ServerView
 	(*StoreView)(nil),            // 16: argon.v1.StoreView
@@ -504,9 +504,9 @@ var file_argon_v1_watch_service_proto_depIdxs = []int32{
 	8,  // 6: argon.v1.WatchedObject.volume:type_name -> argon.v1.VolumeView
 	9,  // 7: argon.v1.WatchedObject.image:type_name -> argon.v1.Image
 	10, // 8: argon.v1.WatchedObject.checkpoint:type_name -> argon.v1.CheckpointView
-	11, // 9: argon.v1.WatchedObject.network:type_name -> argon.v1.NetworkView
-	12, // 10: argon.v1.WatchedObject.floating_ip:type_name -> argon.v1.FloatingIPView
-	13, // 11: argon.v1.WatchedObject.firewall_rule:type_name -> argon.v1.FirewallRuleView
+	11, // 9: argon.v1.WatchedObject.network:type_name -> argon.v1.Network
+	12, // 10: argon.v1.WatchedObject.floating_ip:type_name -> argon.v1.FloatingIP
+	13, // 11: argon.v1.WatchedObject.firewall_rule:type_name -> argon.v1.FirewallRule
 	14, // 12: argon.v1.WatchedObject.secret:type_name -> argon.v1.SecretView
 	15, // 13: argon.v1.WatchedObject.server:type_name -> argon.v1.ServerView
 	16, // 14: argon.v1.WatchedObject.store:type_name -> argon.v1.StoreView
@@ -531,11 +531,11 @@ func file_argon_v1_watch_service_proto_init() {
 	file_argon_v1_checkpoint_service_proto_init()
 	file_argon_v1_cluster_service_proto_init()
 	file_argon_v1_event_proto_init()
-	file_argon_v1_firewall_service_proto_init()
-	file_argon_v1_floating_ip_service_proto_init()
+	file_argon_v1_firewall_proto_init()
+	file_argon_v1_floating_ip_proto_init()
 	file_argon_v1_image_proto_init()
 	file_argon_v1_machine_service_proto_init()
-	file_argon_v1_network_service_proto_init()
+	file_argon_v1_network_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_secret_service_proto_init()
 	file_argon_v1_server_service_proto_init()

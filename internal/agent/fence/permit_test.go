@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/network"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -78,8 +79,8 @@ func TestPermit(t *testing.T) {
 				g:       guest{Guest: supervisor.Guest{ID: "m-2"}, machineID: "m", epoch: 2},
 			}
 			c.st.Servers.Put("other", &argonv1.Server{Meta: &argonv1.Meta{Id: "other"}})
-			c.st.Networks.Put("overlay", &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{}}}})
-			c.st.Networks.Put("bridged", &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{}}}})
+			c.st.Networks.Put("overlay", &catalogv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{}}}})
+			c.st.Networks.Put("bridged", &catalogv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{}}}})
 			for _, change := range tt.changes {
 				change(c)
 			}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
@@ -47,14 +48,14 @@ func newFloatingIPFixture(t *testing.T) floatingIPFixture {
 	}
 	meta := func(name string) *argonv1.Meta { return &argonv1.Meta{Id: catalog.NewID(), Name: name} }
 	site := netip.MustParseAddr("192.0.2.50")
-	office := &argonv1.Network{Meta: meta("office"), Vni: 1, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}}
-	shop := &argonv1.Network{Meta: meta("shop"), Vni: 2, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.1.0.0/24"}}}}}
+	office := &catalogv1.Network{Meta: meta("office"), Vni: 1, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}}
+	shop := &catalogv1.Network{Meta: meta("shop"), Vni: 2, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.1.0.0/24"}}}}}
 	nic := &argonv1.NetworkInterface{NetworkId: shop.GetMeta().GetId(), Mac: "52:54:00:00:00:02", Addresses: []string{"10.1.0.2"}}
 	web := &argonv1.Machine{
 		Meta: meta("web"), Kind: record.KindContainer, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1},
 		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{nic}},
 	}
-	address := &argonv1.FloatingIP{Meta: meta("site"), Spec: &argonv1.FloatingIPSpec{
+	address := &catalogv1.FloatingIP{Meta: meta("site"), Spec: &argonv1.FloatingIPSpec{
 		NetworkId: office.GetMeta().GetId(), Ips: []string{site.String()}, To: &argonv1.FloatingIPTarget{MachineId: web.GetMeta().GetId()},
 	}}
 	store, err := catalog.Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: catalog.NewID()})
@@ -132,8 +133,8 @@ func TestLeaseResumesWithCurrentRules(t *testing.T) {
 // A server acknowledges a release only after the address and the BGP route are gone.
 func TestAcknowledgeReleases(t *testing.T) {
 	f := newFloatingIPFixture(t)
-	_, err := f.store.FloatingIPs.Update(t.Context(), f.id, func(a *argonv1.FloatingIP) error {
-		a.Spec.To, a.PendingReleases = nil, []*argonv1.FloatingIPRelease{{ServerId: "a"}, {ServerId: "b"}}
+	_, err := f.store.FloatingIPs.Update(t.Context(), f.id, func(a *catalogv1.FloatingIP) error {
+		a.Spec.To, a.PendingReleases = nil, []*catalogv1.FloatingIPRelease{{ServerId: "a"}, {ServerId: "b"}}
 		return nil
 	})
 	f.must(errors.Join(err, f.n.view.Sync(t.Context())))

@@ -50,7 +50,8 @@ func (n *Reconciler) RunReleases(ctx context.Context, store *catalog.Store) erro
 // deletes this server's pending releases. The records are read first and written at that revision, so
 // an acknowledgement never covers a change that the host has not applied.
 func (n *Reconciler) acknowledgeReleases(ctx context.Context, store *catalog.Store) error {
-	leaving := slices.Collect(n.view.State().FloatingIPsLeaving(n.serverID))
+	st := n.view.State()
+	leaving := slices.Collect(st.FloatingIPsLeaving(n.serverID))
 	if len(leaving) == 0 {
 		return nil
 	}
@@ -66,7 +67,8 @@ func (n *Reconciler) acknowledgeReleases(ctx context.Context, store *catalog.Sto
 		a = proto.CloneOf(a)
 		record.AcknowledgeRelease(a, n.serverID)
 		// After a conflict, the view delivers the newer record and causes another attempt.
-		if err := store.FloatingIPs.Put(ctx, a); err != nil && !errors.Is(err, catalog.ErrConflict) && !errors.Is(err, catalog.ErrNotFound) {
+		err := store.TxnOn(st).Put(a).Commit(ctx)
+		if err != nil && !errors.Is(err, catalog.ErrConflict) && !errors.Is(err, catalog.ErrNotFound) {
 			return err
 		}
 	}

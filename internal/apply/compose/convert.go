@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -65,10 +66,14 @@ type document struct {
 	directives apply.Directives
 }
 
-// request is the create request of a resource.
-type request interface {
-	proto.Message
-	GetName() string
+// request is a create request or a resource.
+type request = proto.Message
+
+func nameOf(r request) string {
+	if resource, ok := r.(schema.Object); ok {
+		return resource.GetMeta().GetName()
+	}
+	return r.(interface{ GetName() string }).GetName()
 }
 
 func (c *converter) convert() {
@@ -117,7 +122,7 @@ func (c *converter) service(name string) *service {
 
 // add records a document. Adding the same origin again has no effect.
 func (c *converter) add(origin string, r request, d apply.Directives) {
-	key := documentKey{string(proto.MessageName(r)), r.GetName()}
+	key := documentKey{string(proto.MessageName(r)), nameOf(r)}
 	if other, ok := c.documents[key]; !ok {
 		c.documents[key] = document{len(c.documents), origin, r, d}
 	} else if other.origin != origin && !(d.External && other.directives.External) {

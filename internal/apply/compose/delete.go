@@ -39,7 +39,7 @@ func (c *converter) addExternals() {
 		add(v.External, &argonv1.CreateShareRequest{Name: resourceName(v.Name) + shareSuffix})
 	}
 	for _, n := range c.project.Networks {
-		add(n.External, &argonv1.CreateNetworkRequest{Name: externalName(n.Name)})
+		add(n.External, &argonv1.Network{Meta: &argonv1.Meta{Name: externalName(n.Name)}})
 	}
 	for _, s := range c.project.Secrets {
 		add(s.External, &argonv1.SetSecretRequest{Name: externalName(s.Name)})

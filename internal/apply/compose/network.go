@@ -80,7 +80,7 @@ func nonEmpty(list ...string) []string {
 func (c *converter) addNetwork(key string) string {
 	n, origin := c.project.Networks[key], "networks."+key
 	if n.External {
-		c.add(origin, &argonv1.CreateNetworkRequest{Name: externalName(n.Name)}, apply.Directives{External: true})
+		c.add(origin, &argonv1.Network{Meta: &argonv1.Meta{Name: externalName(n.Name)}}, apply.Directives{External: true})
 		return externalName(n.Name)
 	}
 	if n.Driver != "" && n.Driver != "bridge" && n.Driver != "overlay" {
@@ -99,7 +99,8 @@ func (c *converter) addNetwork(key string) string {
 
 func (c *converter) addOverlay(origin, name string, overlay *argonv1.Overlay, labels types.Labels) {
 	spec := &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: overlay}}
-	c.add(origin, &argonv1.CreateNetworkRequest{Name: name, Spec: spec, Labels: c.labels(origin, labels)}, apply.Directives{})
+	meta := &argonv1.Meta{Name: name, Labels: c.labels(origin, labels)}
+	c.add(origin, &argonv1.Network{Meta: meta, Spec: spec}, apply.Directives{})
 }
 
 // connectPrivately connects services to a new network without outbound access.

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -49,9 +50,9 @@ func DefinitionBytes(st *catalog.State) uint64 {
 		sumRecords(&st.Checkpoints, func(c *argonv1.Checkpoint) int { return recordBytes(c, c.GetMachine()) }) +
 		sumRecords(&st.Images, imageBytes) +
 		sumRecords(&st.Secrets, func(s *argonv1.Secret) int { return recordOverhead + proto.Size(s) }) +
-		sumRecords(&st.Networks, func(n *argonv1.Network) int { return recordBytes(n, n.GetSpec()) }) +
-		sumRecords(&st.FloatingIPs, func(a *argonv1.FloatingIP) int { return recordBytes(a, a.GetSpec()) }) +
-		sumRecords(&st.Firewall, func(r *argonv1.FirewallRule) int { return recordBytes(r, r.GetSpec()) })
+		sumRecords(&st.Networks, func(n *catalogv1.Network) int { return recordBytes(n, n.GetSpec()) }) +
+		sumRecords(&st.FloatingIPs, func(a *catalogv1.FloatingIP) int { return recordBytes(a, a.GetSpec()) }) +
+		sumRecords(&st.Firewall, func(r *catalogv1.FirewallRule) int { return recordBytes(r, r.GetSpec()) })
 }
 
 func sumRecords[R any](records *catalog.Records[R], size func(R) int) (total uint64) {

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/image/seed"
@@ -15,8 +16,8 @@ func TestEveryProjectKindTakesCatalogSpace(t *testing.T) {
 	for _, r := range []catalog.Record{
 		&argonv1.Machine{Meta: meta, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{ContentId: "c"}}},
 		&argonv1.App{Meta: meta}, &argonv1.Volume{Meta: meta}, &argonv1.Checkpoint{Meta: meta},
-		&argonv1.Image{Meta: meta}, &argonv1.Secret{Meta: meta}, &argonv1.Network{Meta: meta},
-		&argonv1.FloatingIP{Meta: meta}, &argonv1.FirewallRule{Meta: meta},
+		&argonv1.Image{Meta: meta}, &argonv1.Secret{Meta: meta}, &catalogv1.Network{Meta: meta},
+		&catalogv1.FloatingIP{Meta: meta}, &catalogv1.FirewallRule{Meta: meta},
 	} {
 		st, writes := new(catalog.Txn).Create(r).Preview(catalog.NewState())
 		sizes[writes[0].Kind] = DefinitionBytes(st)

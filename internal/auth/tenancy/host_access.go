@@ -7,6 +7,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -134,11 +135,11 @@ func IsBuiltIn(s *argonv1.MachineSpec) bool {
 // affects the servers or other projects. It returns "" for any other record.
 func Reserved(st *catalog.State, r catalog.Record) string {
 	switch r := r.(type) {
-	case *argonv1.Network:
+	case *catalogv1.Network:
 		if r.GetSpec().GetBridged() != nil {
 			return "a bridged network"
 		}
-	case *argonv1.FirewallRule:
+	case *catalogv1.FirewallRule:
 		for p := range st.Projects.Values() {
 			if slices.Contains(p.GetSpec().GetNetworkIds(), r.GetSpec().GetNetworkId()) {
 				return "a firewall rule of a shared network"

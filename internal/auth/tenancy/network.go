@@ -1,44 +1,23 @@
 package tenancy
 
 import (
-	"cmp"
 	"fmt"
 	"iter"
 	"net/netip"
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-// Networks returns the networks that the selected project may use: its own, and the bridged networks
-// that a cluster admin has shared with it.
-func Networks(st *catalog.State) []*argonv1.Network {
-	return append(slices.Collect(st.Networks.InProject()), sharedNetworks(st)...)
-}
-
-func sharedNetworks(st *catalog.State) (list []*argonv1.Network) {
-	for _, id := range st.ProjectByKey(st.Project()).GetSpec().GetNetworkIds() {
-		if n := st.Networks.Get(id); n != nil {
-			list = append(list, n)
-		}
-	}
-	return list
-}
-
-// Network looks up one of Networks by its name or ID. It returns nil if there is none.
-func Network(st *catalog.State, key string) *argonv1.Network {
-	if n := cmp.Or(st.Networks.Get(key), catalog.NamedIn(&st.Networks, st.Project(), key)); st.Owns(n) {
-		return n
-	}
-	for _, n := range sharedNetworks(st) {
-		if n.GetMeta().GetId() == key || n.GetMeta().GetName() == key {
-			return n
-		}
-	}
-	return nil
+// Network looks up a network that the selected project owns, or that a cluster admin has shared with it. It returns
+// nil if there is none.
+func Network(st *catalog.State, nameOrID string) *catalogv1.Network {
+	n, _ := st.Resolve(catalog.KindNetwork, nameOrID).(*catalogv1.Network)
+	return n
 }
 
 // UsesNetwork reports whether the selected project has a workload or a floating IP in a network.

@@ -4,13 +4,14 @@ import (
 	"fmt"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 )
 
 // Range returns the range from which a bridged network allocates machine addresses. The range is
 // empty if the network is not bridged.
-func Range(n *argonv1.Network) ipam.Range {
+func Range(n *catalogv1.Network) ipam.Range {
 	r, _ := ipam.ParseRange(n.GetSpec().GetBridged().GetRange()) // validated when the network was created
 	return r
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -43,7 +44,7 @@ func PeerSubnets(side ...*argonv1.FirewallPeer) (list []netip.Prefix) {
 
 // PartialSubnets returns the subnets among peers that cover some, but not all, of one of the network's
 // subnets. They select machines by address, so they may not match a machine's clone or replacement.
-func PartialSubnets(n *argonv1.Network, peers ...*argonv1.FirewallPeer) []netip.Prefix {
+func PartialSubnets(n *catalogv1.Network, peers ...*argonv1.FirewallPeer) []netip.Prefix {
 	return slices.DeleteFunc(PeerSubnets(peers...), func(peer netip.Prefix) bool {
 		return !slices.ContainsFunc(Subnets(n), func(whole netip.Prefix) bool {
 			return whole.Overlaps(peer) && whole.Bits() < peer.Bits()

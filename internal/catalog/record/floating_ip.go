@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -32,7 +33,7 @@ func TargetsOverlap(a, b *argonv1.FloatingIPTarget) bool {
 
 // AwaitedServer returns the ID of a server that must release a floating IP before the given server
 // may answer for it, or "" if there is none.
-func AwaitedServer(a *argonv1.FloatingIP, serverID string) string {
+func AwaitedServer(a *catalogv1.FloatingIP, serverID string) string {
 	for _, r := range a.GetPendingReleases() {
 		if r.GetServerId() != serverID {
 			return r.GetServerId()
@@ -42,6 +43,6 @@ func AwaitedServer(a *argonv1.FloatingIP, serverID string) string {
 }
 
 // AcknowledgeRelease deletes a server's pending releases from a floating IP.
-func AcknowledgeRelease(a *argonv1.FloatingIP, serverID string) {
-	a.PendingReleases = slices.DeleteFunc(a.PendingReleases, func(r *argonv1.FloatingIPRelease) bool { return r.GetServerId() == serverID })
+func AcknowledgeRelease(a *catalogv1.FloatingIP, serverID string) {
+	a.PendingReleases = slices.DeleteFunc(a.PendingReleases, func(r *catalogv1.FloatingIPRelease) bool { return r.GetServerId() == serverID })
 }

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -14,7 +15,7 @@ const DefaultNetwork = "default"
 
 // Subnets returns a network's subnets, which were validated when it was created. A bridged network
 // has none if Argon does not manage its addresses.
-func Subnets(n *argonv1.Network) (list []netip.Prefix) {
+func Subnets(n *catalogv1.Network) (list []netip.Prefix) {
 	for _, text := range slices.Concat(n.GetSpec().GetOverlay().GetSubnets(), n.GetSpec().GetBridged().GetSubnets()) {
 		if p, err := netip.ParsePrefix(text); err == nil {
 			list = append(list, p)

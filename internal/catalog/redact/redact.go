@@ -7,9 +7,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/types/descriptorpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
@@ -27,9 +27,8 @@ func Message(m proto.Message) proto.Message {
 func walk(m protoreflect.Message) {
 	workload(m.Interface())
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		options, _ := f.Options().(*descriptorpb.FieldOptions)
 		switch {
-		case options.GetDebugRedact():
+		case schema.IsSecret(f):
 			m.Clear(f)
 		case f.IsMap():
 			v.Map().Range(func(key protoreflect.MapKey, one protoreflect.Value) bool {

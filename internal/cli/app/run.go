@@ -251,7 +251,7 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.BoolVar(&p.tasks.Replace, "replace", false, "if a cron job is still running at its next scheduled time, replace that run instead of skipping the new one")
 	imagecmd.AddPullFlag(cmd, &p.pull)
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
-	completion.Flag(sess, cmd, "network", completion.NetworkNames)
+	completion.Flag(sess, cmd, "network", completion.Names[*argonv1.Network])
 	completion.Flag(sess, cmd, "messaging-group", completion.AppNames)
 	completion.Flag(sess, cmd, "allow-messaging", completion.AppNames)
 	completion.Flag(sess, cmd, "deny-messaging", completion.AppNames)

@@ -13,7 +13,6 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/workload"
 	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
@@ -123,10 +122,10 @@ func editApp(cmd *cobra.Command, args []string, flags *appFlags, remove *removeF
 
 // networkNamesByID maps the ID of each network to its name.
 func networkNamesByID(ctx context.Context, c *client.Client) (map[string]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Networks.ListNetworks, &argonv1.ListNetworksRequest{}, (*argonv1.ListNetworksResponse).GetNetworks))
+	list, err := client.List[*argonv1.Network](ctx, c, "", nil)
 	names := map[string]string{}
 	for _, v := range list {
-		names[v.GetNetwork().GetMeta().GetId()] = v.GetNetwork().GetMeta().GetName()
+		names[v.GetMeta().GetId()] = v.GetMeta().GetName()
 	}
 	return names, err
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
-	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -84,7 +83,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 	f, req := cliflag.AddFormat(cmd), &argonv1.ListBackupsRequest{}
 	addTarget(sess, cmd, &req.Target, allTargets)
 	cmd.Flags().StringVar(&req.Policy, "policy", "", "list only the backups of the policy `NAME`")
-	completion.Flag(sess, cmd, "policy", crud.Names[policy])
+	completion.Flag(sess, cmd, "policy", completion.Names[policy])
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Subject = optional(args)
 		backups, warnings, err := listBackups(ctx, c, req)

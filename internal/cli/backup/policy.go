@@ -92,7 +92,7 @@ an empty value clears the list. A count of 0 removes a retention rule.`,
 func policyRunCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "run NAME", Short: "Start a policy's backups now", Example: "  argon backup policy run nightly",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, crud.Names[policy]),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[policy]),
 	}
 	follow := addFollower(sess, cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

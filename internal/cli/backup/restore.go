@@ -15,7 +15,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
-	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/machine"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -110,7 +109,7 @@ if the target has the backups of only one.`,
 
 // withRecovery adds the argument, the flags and the run function that "recover" and "drill" share.
 func withRecovery(sess *session.Session, cmd *cobra.Command, req *argonv1.RecoverBackupsRequest) *cobra.Command {
-	cmd.Args, cmd.ValidArgsFunction = takesOptional("POLICY"), completion.Args(sess, crud.Names[policy])
+	cmd.Args, cmd.ValidArgsFunction = takesOptional("POLICY"), completion.Args(sess, completion.Names[policy])
 	var before cliflag.Time
 	follow, f := addFollower(sess, cmd), cmd.Flags()
 	addTarget(sess, cmd, &req.Target, onlyTarget)
@@ -163,6 +162,6 @@ func addRestoreOptions(sess *session.Session, cmd *cobra.Command) *argonv1.Resto
 	f.BoolVar(&o.KeepAddresses, "keep-addresses", false, "keep the MAC and IP addresses, and fail if they are in use")
 	f.BoolVar(&o.Stopped, "stopped", false, "do not start the restored workloads")
 	f.StringVar(&o.Network, "network", "", "connect all NICs to this existing `NETWORK`")
-	completion.Flag(sess, cmd, "network", completion.NetworkNames)
+	completion.Flag(sess, cmd, "network", completion.Names[*argonv1.Network])
 	return o
 }

@@ -124,7 +124,8 @@ var adviceExceptions = map[adviceKey]string{
 // nounByKind maps a resource kind to its CLI command group, for the kinds where the two names
 // differ.
 var nounByKind = map[string]string{
-	"rule": "firewall", "backup-target": "backup target", "backup-policy": "backup policy", "backup-job": "backup job",
+	"firewall-rule": "firewall",
+	"backup-target": "backup target", "backup-policy": "backup policy", "backup-job": "backup job",
 }
 
 // NounOf returns the command group of a resource kind.

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/query"
@@ -86,16 +87,6 @@ func ServerNames(ctx context.Context, c *client.Client) ([]string, error) {
 func ImageNames(ctx context.Context, c *client.Client) ([]string, error) {
 	list, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
 	return RecordNames(list, func(i *argonv1.Image) *argonv1.Image { return i }), err
-}
-
-func NetworkNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Networks.ListNetworks, &argonv1.ListNetworksRequest{}, (*argonv1.ListNetworksResponse).GetNetworks))
-	return RecordNames(list, (*argonv1.NetworkView).GetNetwork), err
-}
-
-func FloatingIPNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.FloatingIPs.ListFloatingIPs, &argonv1.ListFloatingIPsRequest{}, (*argonv1.ListFloatingIPsResponse).GetFloatingIps))
-	return RecordNames(list, (*argonv1.FloatingIPView).GetFloatingIp), err
 }
 
 func VolumeNames(ctx context.Context, c *client.Client) ([]string, error) {
@@ -199,4 +190,10 @@ func ShareNames(ctx context.Context, c *client.Client) ([]string, error) {
 func SecretNames(ctx context.Context, c *client.Client) ([]string, error) {
 	list, err := query.Collect(client.All(ctx, c.Secrets.ListSecrets, &argonv1.ListSecretsRequest{}, (*argonv1.ListSecretsResponse).GetSecrets))
 	return RecordNames(list, (*argonv1.SecretView).GetSecret), err
+}
+
+// Names lists the names of the resources for shell
+func Names[R schema.Object](ctx context.Context, c *client.Client) ([]string, error) {
+	all, err := client.List[R](ctx, c, "", nil)
+	return RecordNames(all, func(r R) R { return r }), err
 }

@@ -3,7 +3,9 @@
 package crud
 
 import (
+	"cmp"
 	"context"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -33,12 +35,13 @@ type Commands[R schema.Object] struct {
 	// AfterShow and AfterList print more text below a table. They do not run for JSON or YAML.
 	AfterShow func(R) error
 	AfterList func(context.Context, *client.Client) error
-}
-
-// Names lists the names of the resources for shell completion.
-func Names[R schema.Object](ctx context.Context, c *client.Client) ([]string, error) {
-	all, err := client.List[R](ctx, c, "", nil)
-	return completion.RecordNames(all, func(r R) R { return r }), err
+	// Arrange filters and sorts the result of "ls".
+	Arrange func(context.Context, *client.Client, []R) ([]R, error)
+	// BeforeCreate completes the spec, or asks for confirmation.
+	BeforeCreate func(context.Context, *client.Client, output.Format) error
+	// AwaitSet and AwaitRemoval wait until a recorded change has taken effect.
+	AwaitSet     func(context.Context, *client.Client, R) (R, error)
+	AwaitRemoval func(ctx context.Context, c *client.Client, name string) error
 }
 
 // Create completes "create NAME". The command's flags must be bound to spec.
@@ -48,6 +51,11 @@ func (k Commands[R]) Create(cmd *cobra.Command, spec proto.Message) *cobra.Comma
 	cliflag.AddLabels(cmd, &meta.Labels)
 	cliflag.AddProtection(cmd, &meta.DeletionProtection)
 	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if k.BeforeCreate != nil {
+			if err := k.BeforeCreate(ctx, c, *format); err != nil {
+				return err
+			}
+		}
 		meta.Name = args[0]
 		created, warnings, err := client.Create(ctx, c, k.resource(meta, spec))
 		if err != nil {
@@ -69,6 +77,9 @@ func (k Commands[R]) List(cmd *cobra.Command) *cobra.Command {
 	cliflag.AddLabelFilter(cmd, &selector)
 	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		all, err := client.List[R](ctx, c, prefix, selector)
+		if err == nil && k.Arrange != nil {
+			all, err = k.Arrange(ctx, c, all)
+		}
 		if err != nil {
 			return err
 		}
@@ -83,7 +94,7 @@ func (k Commands[R]) List(cmd *cobra.Command) *cobra.Command {
 
 // Show completes "show NAME".
 func (k Commands[R]) Show(cmd *cobra.Command) *cobra.Command {
-	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "show NAME", command.Takes("NAME"), completion.Args(k.Session, Names[R])
+	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "show NAME", command.Takes("NAME"), completion.Args(k.Session, completion.Names[R])
 	format := cliflag.AddFormat(cmd)
 	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		r, err := client.Get[R](ctx, c, args[0])
@@ -112,20 +123,21 @@ func (k Commands[R]) details(r R) (fields []output.Column[R]) {
 	return fields
 }
 
-// Set completes "set NAME". fields maps each flag to the path of its field in spec. If the flags depend on the
-// current values, derive must complete spec from them. Otherwise it is nil.
+// Set completes "set NAME". fields maps each flag to the paths of its fields in spec, separated by spaces. If the flags
+// depend on the current values, derive must complete spec from them. Otherwise it is nil.
 func (k Commands[R]) Set(
 	cmd *cobra.Command, spec proto.Message, fields map[string]string, derive func(current R) error,
 ) *cobra.Command {
 	var labels cliflag.Labels
-	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "set NAME", command.Takes("NAME"), completion.Args(k.Session, Names[R])
+	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "set NAME", command.Takes("NAME"), completion.Args(k.Session, completion.Names[R])
 	format := cliflag.AddFormat(cmd)
 	labels.Add(cmd)
 	cliflag.AddProtectionChange(cmd)
+	revision := cmd.Flags().Int64("revision", 0, "fail if a user has made a change since this revision (see show -o json)")
 	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		paths := changedPaths(cmd, fields)
 		if len(paths) == 0 {
-			return command.Usagef(cmd, "specify at least one setting to change")
+			return command.Usagef(cmd, "nothing to change: specify at least one setting")
 		}
 		old, err := client.Get[R](ctx, c, args[0])
 		if err != nil {
@@ -141,7 +153,11 @@ func (k Commands[R]) Set(
 		} else if len(labels) == 0 {
 			old.GetMeta().Revision = 0 // A concurrent change of another field is not a conflict.
 		}
+		old.GetMeta().Revision = cmp.Or(*revision, old.GetMeta().GetRevision())
 		updated, warnings, err := client.Update(ctx, c, k.resource(old.GetMeta(), spec), paths...)
+		if err == nil && k.AwaitSet != nil {
+			updated, err = k.AwaitSet(ctx, c, updated)
+		}
 		if err != nil {
 			return err
 		}
@@ -155,7 +171,9 @@ func changedPaths(cmd *cobra.Command, fields map[string]string) (paths []string)
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		switch {
 		case fields[f.Name] != "":
-			paths = append(paths, schema.SpecPath+"."+fields[f.Name])
+			for path := range strings.FieldsSeq(fields[f.Name]) {
+				paths = append(paths, schema.SpecPath+"."+path)
+			}
 		case f.Name == "label":
 			paths = append(paths, schema.LabelsPath)
 		case f.Name == cliflag.ProtectionFlag:
@@ -177,12 +195,30 @@ func changeMeta(cmd *cobra.Command, labels cliflag.Labels, meta *argonv1.Meta) e
 	return err
 }
 
+// Rename completes "rename NAME NEWNAME".
+func (k Commands[R]) Rename(cmd *cobra.Command) *cobra.Command {
+	cmd.Use, cmd.Args = "rename NAME NEWNAME", command.Takes("NAME", "NEWNAME")
+	cmd.ValidArgsFunction = completion.Args(k.Session, completion.Names[R])
+	format := cliflag.AddFormat(cmd)
+	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		renamed, err := client.Rename[R](ctx, c, args[0], args[1])
+		if err != nil {
+			return err
+		}
+		return output.PrintOne(k.Session.Out, *format, renamed, k.Columns)
+	})
+	return cmd
+}
+
 // Remove completes "rm NAME...".
 func (k Commands[R]) Remove(cmd *cobra.Command) *cobra.Command {
-	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "rm NAME...", command.TakesSome("NAME"), completion.Each(k.Session, Names[R])
+	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "rm NAME...", command.TakesSome("NAME"), completion.Each(k.Session, completion.Names[R])
 	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return k.Session.ForEach(args, schema.Noun(schema.KindFor[R]())+" %s removed", func(name string) error {
-			return confirm.ExplainProtection(client.Delete[R](ctx, c, name))
+			if err := client.Delete[R](ctx, c, name); err != nil || k.AwaitRemoval == nil {
+				return confirm.ExplainProtection(err)
+			}
+			return k.AwaitRemoval(ctx, c, name)
 		})
 	})
 	return cmd

@@ -117,7 +117,7 @@ func words(value fmt.Stringer) string {
 	return strings.ToLower(strings.ReplaceAll(name, "_", " "))
 }
 
-// callers describes who has a permission.
+// callers describes the callers that have a permission.
 func callers(p *argonv1.Permission) string {
 	who, role := words(p.GetAudience()), record.FormatEnum(p.GetRole())
 	switch p.GetScope() {

@@ -1,8 +1,6 @@
 package firewall
 
 import (
-	"cmp"
-	"context"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -10,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 )
 
@@ -28,7 +25,8 @@ func (e *listEdit) addFlags(cmd *cobra.Command, name, entries string) {
 	cmd.MarkFlagsMutuallyExclusive(name, "remove-"+name)
 }
 
-func (e *listEdit) given() bool { return len(e.add)+len(e.remove) > 0 }
+// given reports whether a flag was used, even with an empty list.
+func (e *listEdit) given() bool { return e.add != nil || e.remove != nil }
 
 // apply returns the edited list of a firewall rule. It rejects the edit if the list is empty before
 // or afterwards. An empty list matches everything, so adding the first entry would narrow the rule
@@ -69,36 +67,19 @@ func (r *ruleEdits) add(cmd *cobra.Command) {
 	r.ports.addFlags(cmd, "port", "`PORTS`")
 }
 
-func (r *ruleEdits) given() bool { return r.from.given() || r.to.given() || r.ports.given() }
-
-// complete reads the current firewall rule, applies the list edits, and stores the resulting lists
-// in req. It also sets the request's revision, so that the request fails if the rule has changed
-// since it was read.
-func (r *ruleEdits) complete(ctx context.Context, c *client.Client, req *argonv1.SetFirewallRuleRequest) error {
-	if !r.given() {
-		return nil
-	}
-	res, err := c.Firewall.GetFirewallRule(ctx, &argonv1.GetFirewallRuleRequest{Name: req.GetName()})
-	if err != nil {
-		return err
-	}
-	view := res.GetRule()
-	spec := view.GetRule().GetSpec()
-	req.Revision = cmp.Or(req.GetRevision(), view.GetRule().GetMeta().GetRevision())
+// complete applies the edits to the lists of the current rule, and stores the results in spec.
+func (r *ruleEdits) complete(spec *argonv1.FirewallRuleSpec, current view) (err error) {
 	if r.from.given() {
-		req.UpdateMask.Paths = append(req.UpdateMask.Paths, "from")
-		req.Spec.From, err = editPeers(&r.from, spec.GetFrom(), view.GetFrom())
+		spec.From, err = editPeers(&r.from, current.GetSpec().GetFrom(), current.GetStatus().GetFrom())
 	}
 	if r.to.given() && err == nil {
-		req.UpdateMask.Paths = append(req.UpdateMask.Paths, "to")
-		req.Spec.To, err = editPeers(&r.to, spec.GetTo(), view.GetTo())
+		spec.To, err = editPeers(&r.to, current.GetSpec().GetTo(), current.GetStatus().GetTo())
 	}
 	if r.ports.given() && err == nil {
-		req.UpdateMask.Paths = append(req.UpdateMask.Paths, "ports")
-		req.Spec.Ports, err = editPorts(&r.ports, spec.GetPorts())
+		spec.Ports, err = editPorts(&r.ports, current.GetSpec().GetPorts())
 	}
 	if err != nil {
-		return fmt.Errorf("firewall rule %s: %w", req.GetName(), err)
+		return fmt.Errorf("firewall rule %s: %w", current.GetMeta().GetName(), err)
 	}
 	return nil
 }

@@ -3,35 +3,38 @@ package firewall
 import (
 	"cmp"
 	"context"
-	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
+)
+
+type (
+	view     = *argonv1.FirewallRule
+	commands = crud.Commands[view]
 )
 
 // NewCommand returns the "argon firewall" command.
 func NewCommand(sess *session.Session) *cobra.Command {
+	rules := commands{Session: sess, Columns: columns(), Details: details}
 	return command.Group("firewall", "Manage firewall rules for machines in networks",
 		`  argon firewall create db-only --network shop --to db --port 5432 --from web --allow
   argon firewall create no-more --network shop --to db --deny
   argon firewall ls`,
-		createCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), removeCommand(sess))
+		createCommand(rules), listCommand(rules), showCommand(rules), setCommand(rules), removeCommand(rules))
 }
 
-func createCommand(sess *session.Session) *cobra.Command {
-	req := &argonv1.CreateFirewallRuleRequest{}
+func createCommand(rules commands) *cobra.Command {
 	var rule ruleFlags
 	cmd := &cobra.Command{
-		Use:   "create NAME",
 		Short: "Create a firewall rule",
 		Long: `Creates a rule for the machines in a network. Rules are evaluated in priority
 order, as listed by 'argon firewall ls', and the first match decides. A new rule
@@ -48,46 +51,28 @@ label:KEY=VALUE. The remote side also accepts addresses and subnets. An omitted
   argon firewall create no-more --network shop --to db --deny
   argon firewall create ssh --network shop --port 22 --from 192.0.2.0/24 --allow
   argon firewall create no-smtp --network shop --from web --port 25 --deny --out`,
-		Args: command.Takes("NAME"),
 	}
-	f := cliflag.AddFormat(cmd)
-	rule.add(sess, cmd)
-	var network string
-	cmd.Flags().StringVar(&network, "network", "", "network whose machines the rule applies to")
-	completion.Flag(sess, cmd, "network", completion.NetworkNames)
-	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
-		if req.Spec, _, err = rule.read(cmd); err != nil {
+	rule.add(rules.Session, cmd)
+	cmd.Flags().StringVar(&rule.spec.NetworkId, "network", "", "network whose machines the rule applies to")
+	completion.Flag(rules.Session, cmd, "network", completion.Names[*argonv1.Network])
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+		switch err := rule.read(cmd, args); {
+		case err != nil:
 			return err
-		}
-		if network == "" {
+		case rule.spec.GetNetworkId() == "":
 			return command.Usagef(cmd, "specify the rule's --network")
-		}
-		if !rule.allow && !rule.deny {
+		case !rule.allow && !rule.deny:
 			return command.Usagef(cmd, "specify --allow or --deny")
 		}
-		if cmd.Flags().Changed("priority") && rule.priority == 0 {
-			return command.Usagef(cmd, "--priority 0: priorities start at 1")
-		}
-		req.Spec.NetworkId = network
 		return nil
 	}
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name = args[0]
-		res, err := c.Firewall.CreateFirewallRule(ctx, req)
-		if err != nil {
-			return err
-		}
-		return printRule(sess, *f, res.GetRule())
-	})
-	return cmd
+	return rules.Create(cmd, &rule.spec)
 }
 
-func setCommand(sess *session.Session) *cobra.Command {
-	req := &argonv1.SetFirewallRuleRequest{}
+func setCommand(rules commands) *cobra.Command {
 	var rule ruleFlags
 	var edits ruleEdits
 	cmd := &cobra.Command{
-		Use:   "set NAME",
 		Short: "Change a firewall rule",
 		Long: `Changes the given settings of a rule and keeps the others. --from, --to and
 --port replace their whole list; an empty list matches everything. To change
@@ -96,133 +81,71 @@ single entries, use the --add-* and --remove-* flags.`,
   argon firewall set db-only --add-port 6432 --remove-from label:role=batch
   argon firewall set office-ssh --priority 5    # evaluate before 6 and above
   argon firewall set no-smtp --allow`,
-		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, ruleNames),
 	}
-	f := cliflag.AddFormat(cmd)
-	rule.add(sess, cmd)
+	rule.add(rules.Session, cmd)
 	edits.add(cmd)
-	cmd.Flags().Int64Var(&req.Revision, "revision", 0, "change the rule only if it is still at this revision, as shown by 'argon firewall show -o json'")
-	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
-		if req.Spec, req.UpdateMask, err = rule.read(cmd); err != nil {
-			return err
-		}
-		if len(req.GetUpdateMask().GetPaths()) == 0 && !edits.given() {
-			return command.Usagef(cmd, "nothing to change: specify at least one flag")
-		}
-		return nil
-	}
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name = args[0]
-		if err := edits.complete(ctx, c, req); err != nil {
-			return err
-		}
-		res, err := c.Firewall.SetFirewallRule(ctx, req)
-		if err != nil {
-			return err
-		}
-		return printRule(sess, *f, res.GetRule())
-	})
-	return cmd
+	cmd.PreRunE = rule.read
+	return rules.Set(cmd, &rule.spec, specFields, func(current view) error { return edits.complete(&rule.spec, current) })
 }
 
-func listCommand(sess *session.Session) *cobra.Command {
+func listCommand(rules commands) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "ls",
 		Short: "List firewall rules in evaluation order",
 		Example: `  argon firewall ls
   argon firewall ls --network shop`,
-		Args: command.NoArgs,
 	}
-	f := cliflag.AddFormat(cmd)
-	req := &argonv1.ListFirewallRulesRequest{}
-	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cmd.Flags().StringVar(&req.Network, "network", "", "list only the rules of this network")
-	completion.Flag(sess, cmd, "network", completion.NetworkNames)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := query.Collect(client.All(ctx, c.Firewall.ListFirewallRules, req, (*argonv1.ListFirewallRulesResponse).GetRules))
-		if err != nil {
-			return err
+	network := cmd.Flags().String("network", "", "list only the rules of this network")
+	completion.Flag(rules.Session, cmd, "network", completion.Names[*argonv1.Network])
+	rules.Arrange = func(ctx context.Context, c *client.Client, list []view) (_ []view, err error) {
+		if *network != "" {
+			list = slices.DeleteFunc(list, func(v view) bool { return v.GetSpec().GetNetworkId() != *network })
 		}
-		return output.PrintList(sess.Out, *f, list, ruleColumns)
-	})
-	return cmd
-}
-
-func showCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:               "show NAME",
-		Short:             "Show a firewall rule and the machines that it currently matches",
-		Example:           "  argon firewall show db-only",
-		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, ruleNames),
-	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := c.Firewall.GetFirewallRule(ctx, &argonv1.GetFirewallRuleRequest{Name: args[0]})
-		if err != nil {
-			return err
+		if *network != "" && len(list) == 0 { // The name may be mistyped.
+			_, err = client.Get[*argonv1.Network](ctx, c, *network)
 		}
-		return output.ShowOne(sess.Out, *f, res.GetRule(), ruleColumns, ruleDetails)
-	})
-	return cmd
-}
-
-func removeCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:               "rm NAME...",
-		Short:             "Remove firewall rules",
-		Example:           "  argon firewall rm no-smtp",
-		Args:              command.TakesSome("NAME"),
-		ValidArgsFunction: completion.Each(sess, ruleNames),
-	}
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		return sess.ForEach(args, "rule %s removed", func(name string) error {
-			_, err := c.Firewall.RemoveFirewallRule(ctx, &argonv1.RemoveFirewallRuleRequest{Name: name})
-			return err
+		slices.SortFunc(list, func(a, b view) int {
+			return cmp.Or(cmp.Compare(a.GetMeta().GetProject(), b.GetMeta().GetProject()),
+				cmp.Compare(a.GetSpec().GetNetworkId(), b.GetSpec().GetNetworkId()),
+				cmp.Compare(a.GetSpec().GetPriority(), b.GetSpec().GetPriority()))
 		})
-	})
-	return cmd
-}
-
-// printRule prints a created or updated rule, with a warning if it is inactive.
-func printRule(sess *session.Session, f output.Format, v *argonv1.FirewallRuleView) error {
-	for _, why := range v.GetInactiveReasons() {
-		fmt.Fprintf(sess.Err, "rule %s is inactive: %s\n", v.GetRule().GetMeta().GetName(), why)
+		return list, err
 	}
-	return output.PrintOne(sess.Out, f, v, ruleColumns)
+	return rules.List(cmd)
 }
 
-func ruleNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Firewall.ListFirewallRules, &argonv1.ListFirewallRulesRequest{}, (*argonv1.ListFirewallRulesResponse).GetRules))
-	return completion.RecordNames(list, (*argonv1.FirewallRuleView).GetRule), err
+func showCommand(rules commands) *cobra.Command {
+	return rules.Show(&cobra.Command{
+		Short:   "Show a firewall rule and the machines that it currently matches",
+		Example: "  argon firewall show db-only",
+	})
 }
 
-var ruleColumns = []output.Column[*argonv1.FirewallRuleView]{
-	{Name: "name", Value: func(v *argonv1.FirewallRuleView) output.Cell { return output.Plain(v.GetRule().GetMeta().GetName()) }},
-	{Name: "network", Value: func(v *argonv1.FirewallRuleView) output.Cell { return output.Plain(v.GetNetwork()) }},
-	{Name: "priority", Value: func(v *argonv1.FirewallRuleView) output.Cell {
-		return output.Number(v.GetRule().GetSpec().GetPriority())
-	}},
-	{Name: "rule", Value: func(v *argonv1.FirewallRuleView) output.Cell {
-		return output.Plain(formatAction(v.GetRule().GetSpec()))
-	}},
-	{Name: "from", Value: func(v *argonv1.FirewallRuleView) output.Cell {
-		return output.Plain(cmp.Or(strings.Join(v.GetFrom(), ","), "any"))
-	}},
-	{Name: "to", Value: func(v *argonv1.FirewallRuleView) output.Cell {
-		return output.Plain(cmp.Or(strings.Join(v.GetTo(), ","), "any"))
-	}},
-	{Name: "ports", Value: func(v *argonv1.FirewallRuleView) output.Cell { return output.Plain(formatPorts(v.GetRule().GetSpec())) }},
-	{Name: "inactive", Value: func(v *argonv1.FirewallRuleView) output.Cell {
-		return output.Cell{Text: strings.Join(v.GetInactiveReasons(), "; "), Color: output.Yellow}
-	}},
+func removeCommand(rules commands) *cobra.Command {
+	return rules.Remove(&cobra.Command{
+		Short:   "Remove firewall rules",
+		Example: "  argon firewall rm no-smtp",
+	})
 }
 
-// ruleDetails holds the extra columns that are shown for a single rule.
-var ruleDetails = []output.Column[*argonv1.FirewallRuleView]{
-	{Name: "machines", Value: func(v *argonv1.FirewallRuleView) output.Cell {
-		return output.Plain(strings.Join(v.GetMachines(), ", "))
-	}},
-	{Name: "id", Value: func(v *argonv1.FirewallRuleView) output.Cell { return output.Plain(v.GetRule().GetMeta().GetId()) }},
+func columns() []output.Column[view] {
+	peers := func(list []string) string { return cmp.Or(strings.Join(list, ","), "any") }
+	return []output.Column[view]{
+		output.Text("name", func(v view) string { return v.GetMeta().GetName() }),
+		output.Text("network", func(v view) string { return v.GetSpec().GetNetworkId() }),
+		{Name: "priority", Value: func(v view) output.Cell { return output.Number(v.GetSpec().GetPriority()) }},
+		output.Text("rule", func(v view) string { return formatAction(v.GetSpec()) }),
+		output.Text("from", func(v view) string { return peers(v.GetStatus().GetFrom()) }),
+		output.Text("to", func(v view) string { return peers(v.GetStatus().GetTo()) }),
+		output.Text("ports", func(v view) string { return formatPorts(v.GetSpec()) }),
+		{Name: "inactive", Value: func(v view) output.Cell {
+			return output.Cell{Text: strings.Join(v.GetStatus().GetInactiveReasons(), "; "), Color: output.Yellow}
+		}},
+	}
+}
+
+func details(view) []output.Column[view] {
+	return []output.Column[view]{
+		output.Text("machines", func(v view) string { return strings.Join(v.GetStatus().GetMachines(), ", ") }),
+		output.Text("id", func(v view) string { return v.GetMeta().GetId() }),
+	}
 }

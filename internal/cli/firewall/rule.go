@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -20,10 +19,17 @@ import (
 
 // ruleFlags holds the flags that define a rule.
 type ruleFlags struct {
-	from, to, ports  []string
-	protocol         string
-	priority         uint32
-	allow, deny, out bool
+	from, to, ports []string
+	protocol        string
+	allow, deny     bool
+	spec            argonv1.FirewallRuleSpec
+}
+
+// specFields maps each flag to its field in a FirewallRuleSpec.
+var specFields = map[string]string{
+	"from": "from", "add-from": "from", "remove-from": "from", "to": "to", "add-to": "to", "remove-to": "to",
+	"port": "ports", "add-port": "ports", "remove-port": "ports", "protocol": "protocol",
+	"allow": "action", "deny": "action", "out": "egress", "priority": "priority",
 }
 
 func (r *ruleFlags) add(sess *session.Session, cmd *cobra.Command) {
@@ -34,17 +40,18 @@ func (r *ruleFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringVar(&r.protocol, "protocol", "", "protocol to match: tcp, udp or icmp (default: all, or TCP and UDP with --port)")
 	f.BoolVar(&r.allow, "allow", false, "allow matching traffic")
 	f.BoolVar(&r.deny, "deny", false, "drop matching traffic")
-	f.BoolVar(&r.out, "out", false, "match outbound traffic from the network's machines instead of inbound traffic")
-	f.Uint32Var(&r.priority, "priority", 0, "rule priority; rules with lower numbers are evaluated first (default: after all other rules)")
+	f.BoolVar(&r.spec.Egress, "out", false, "match outbound traffic from the network's machines instead of inbound traffic")
+	f.Uint32Var(&r.spec.Priority, "priority", 0, "rule priority; rules with lower numbers are evaluated first (default: after all other rules)")
 	cmd.MarkFlagsMutuallyExclusive("allow", "deny")
 	completion.Words(cmd, "protocol", "tcp", "udp", "icmp")
 	completion.Flag(sess, cmd, "from", completion.MachineNames)
 	completion.Flag(sess, cmd, "to", completion.MachineNames)
 }
 
-// read returns the spec that the flags describe and a mask of the fields that were set.
-func (r *ruleFlags) read(cmd *cobra.Command) (*argonv1.FirewallRuleSpec, *fieldmaskpb.FieldMask, error) {
-	s := &argonv1.FirewallRuleSpec{From: parsePeers(r.from), To: parsePeers(r.to), Egress: r.out, Priority: r.priority}
+// read sets the fields of the spec that are not bound to a flag.
+func (r *ruleFlags) read(cmd *cobra.Command, _ []string) error {
+	s := &r.spec
+	s.From, s.To = parsePeers(r.from), parsePeers(r.to)
 	if r.allow {
 		s.Action = argonv1.FirewallAction_FIREWALL_ACTION_ALLOW
 	} else if r.deny {
@@ -52,31 +59,19 @@ func (r *ruleFlags) read(cmd *cobra.Command) (*argonv1.FirewallRuleSpec, *fieldm
 	}
 	var ok bool
 	if s.Protocol, ok = record.ParseEnum[argonv1.FirewallProtocol](r.protocol); !ok {
-		return nil, nil, command.Usagef(cmd, "invalid --protocol %q (want tcp, udp or icmp)", r.protocol)
+		return command.Usagef(cmd, "invalid --protocol %q (want tcp, udp or icmp)", r.protocol)
 	}
 	for _, text := range r.ports {
 		p, err := parseRange(text)
 		if err != nil {
-			return nil, nil, command.Usagef(cmd, "%v", err)
+			return command.Usagef(cmd, "%v", err)
 		}
 		s.Ports = append(s.Ports, p)
 	}
-	mask := &fieldmaskpb.FieldMask{}
-	for _, f := range []struct{ flag, path string }{
-		{"from", "from"},
-		{"to", "to"},
-		{"port", "ports"},
-		{"protocol", "protocol"},
-		{"allow", "action"},
-		{"deny", "action"},
-		{"out", "egress"},
-		{"priority", "priority"},
-	} {
-		if cmd.Flags().Changed(f.flag) {
-			mask.Paths = append(mask.Paths, f.path)
-		}
+	if cmd.Flags().Changed("priority") && s.GetPriority() == 0 {
+		return command.Usagef(cmd, "--priority 0: priorities start at 1")
 	}
-	return s, mask, nil
+	return nil
 }
 
 func parsePeers(list []string) (peers []*argonv1.FirewallPeer) {

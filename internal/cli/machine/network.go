@@ -57,7 +57,7 @@ func machineNetworkChange(sess *session.Session, verb, short, long, example stri
 	}
 	cmd := &cobra.Command{
 		Use: verb + " MACHINE " + network, Short: short, Long: long, Example: example, Args: command.Takes("MACHINE", network),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames, completion.NetworkNames),
+		ValidArgsFunction: completion.Args(sess, completion.MachineNames, completion.Names[*argonv1.Network]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -105,5 +105,5 @@ func networkListCommand(sess *session.Session) *cobra.Command {
 func addNetworks(sess *session.Session, cmd *cobra.Command, networks *[]string) {
 	cmd.Flags().StringArrayVar(networks, "network", nil, "connect to a network, `NAME[,OPTION...]`, with the options "+networkcmd.NICOptions+" (repeatable; default: the network named default, if it exists)")
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
-	completion.Flag(sess, cmd, "network", completion.NetworkNames)
+	completion.Flag(sess, cmd, "network", completion.Names[*argonv1.Network])
 }

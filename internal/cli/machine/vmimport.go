@@ -8,10 +8,10 @@ import (
 	"net/netip"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -84,14 +84,14 @@ func keepNICs(ctx context.Context, sess *session.Session, c *client.Client, s *a
 	if len(had) == 0 {
 		return nil
 	}
-	networks, err := query.Collect(client.All(ctx, c.Networks.ListNetworks, &argonv1.ListNetworksRequest{}, (*argonv1.ListNetworksResponse).GetNetworks))
+	networks, err := client.List[*argonv1.Network](ctx, c, "", nil)
 	if err != nil {
 		return err
 	}
 	var subnets []subnet
 	for _, n := range networks {
-		for _, p := range append(record.Subnets(n.GetNetwork()), netip.Prefix{}) {
-			subnets = append(subnets, subnet{n.GetNetwork().GetMeta().GetName(), p})
+		for _, p := range append(record.Subnets(&catalogv1.Network{Spec: n.GetSpec()}), netip.Prefix{}) {
+			subnets = append(subnets, subnet{n.GetMeta().GetName(), p})
 		}
 	}
 	for _, n := range s.GetNetworks() { // validate before the source host is stopped

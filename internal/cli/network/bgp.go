@@ -18,14 +18,6 @@ type peerFlags struct {
 	hops                  uint8
 }
 
-// peerFields maps each flag to the network fields that it sets; see setCommand.
-var peerFields = map[string][]string{
-	"bgp-peer":     {"bridged.bgp_peer.address"},
-	"bgp-as":       {"bridged.bgp_peer.as", "bridged.bgp_peer.own_as"},
-	"bgp-password": {"bridged.bgp_peer.password"},
-	"bgp-hops":     {"bridged.bgp_peer.hops"},
-}
-
 func addPeerFlags(cmd *cobra.Command) *peerFlags {
 	f := &peerFlags{}
 	cmd.Flags().StringVar(&f.address, "bgp-peer", "", "`ADDRESS` of the router to announce floating IPs to over BGP (see argon floating-ip)")

@@ -12,32 +12,35 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
-	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
+type (
+	view     = *argonv1.Network
+	commands = crud.Commands[view]
+)
+
 // NewCommand returns the "argon network" command.
 func NewCommand(sess *session.Session) *cobra.Command {
+	networks := commands{Session: sess, Columns: networkColumns(sess), Details: details}
 	return command.Group("network", "Manage networks",
 		`  argon network create shop
   argon machine create web --image debian --network shop
   argon network show shop`,
-		createCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), renameCommand(sess), traceCommand(sess),
-		removeCommand(sess))
+		createCommand(networks), listCommand(networks), showCommand(networks), setCommand(networks),
+		renameCommand(networks), traceCommand(sess), removeCommand(networks))
 }
 
 const mtuUsage = "MTU of an overlay network, 1280 to 9000 (default: 1400, or 1320 if encrypted)"
 
-func createCommand(sess *session.Session) *cobra.Command {
+func createCommand(networks commands) *cobra.Command {
 	overlay := &argonv1.Overlay{}
 	cmd := &cobra.Command{
-		Use:   "create NAME",
 		Short: "Create a network",
 		Long: `Creates an overlay network that spans all servers. Each machine has its own
 address, which it keeps on any server, and can resolve the others by name.
@@ -58,9 +61,7 @@ machines join one VLAN of the bridge or NIC, and no addresses move.`,
   argon network create mail --subnet 10.20.0.0/16,fd12:3456:789a::/64
   argon network create office --bridge br0
   argon network create phones --bridge eth0 --vlan 20`,
-		Args: command.Takes("NAME"),
 	}
-	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringSliceVar(&overlay.Subnets, "subnet", nil, "IPv4 subnet, IPv6 subnet or both, such as 10.20.0.0/16 or fd12:3456:789a::/64 (default: a free subnet of each)")
 	cmd.Flags().BoolVar(&overlay.Isolated, "isolated", false, "block all outbound traffic from the network")
 	cmd.Flags().BoolVar(&overlay.NoNat, "no-nat", false, "keep the machines' source addresses on outbound traffic; external hosts need a return route")
@@ -79,8 +80,8 @@ machines join one VLAN of the bridge or NIC, and no addresses move.`,
 	for _, other := range []string{"isolated", "no-nat", "encrypt", "mtu"} {
 		cmd.MarkFlagsMutuallyExclusive("bridge", other)
 	}
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		spec := &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: overlay}}
+	spec := &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: overlay}}
+	networks.BeforeCreate = func(ctx context.Context, c *client.Client, f output.Format) error {
 		if cmd.Flags().Changed("encrypt") {
 			overlay.Encrypted = encrypt
 		}
@@ -90,89 +91,49 @@ machines join one VLAN of the bridge or NIC, and no addresses move.`,
 			if lan.BgpPeer, err = peer.parse(); err != nil {
 				return command.Usagef(cmd, "%v", err)
 			}
-			if err := confirmNIC(ctx, sess, c, lan, sure, *f); err != nil {
+			if err := confirmNIC(ctx, networks.Session, c, lan, sure, f); err != nil {
 				return err
 			}
 			spec.Kind = &argonv1.NetworkSpec_Bridged{Bridged: lan}
 		} else if lan.GetRange()+lan.GetGateway()+peer.address != "" || lan.GetVlan() != 0 {
 			return command.Usagef(cmd, "--range, --gateway, --vlan and --bgp-peer require --bridge")
 		}
-		res, err := c.Networks.CreateNetwork(ctx, &argonv1.CreateNetworkRequest{Name: args[0], Spec: spec})
-		if err != nil {
-			return err
-		}
-		return output.PrintOne(sess.Out, *f, res.GetNetwork(), networkColumns(sess))
-	})
-	return cmd
+		return nil
+	}
+	return networks.Create(cmd, spec)
 }
 
-func listCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:     "ls",
+func listCommand(networks commands) *cobra.Command {
+	return networks.List(&cobra.Command{
 		Short:   "List networks",
 		Example: "  argon network ls",
-		Args:    command.NoArgs,
-	}
-	f := cliflag.AddFormat(cmd)
-	req := &argonv1.ListNetworksRequest{}
-	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := query.Collect(client.All(ctx, c.Networks.ListNetworks, req, (*argonv1.ListNetworksResponse).GetNetworks))
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, list, networkColumns(sess))
 	})
-	return cmd
 }
 
-func showCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:               "show NAME",
-		Short:             "Show a network and its members' addresses",
-		Example:           "  argon network show shop",
-		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.NetworkNames),
-	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := c.Networks.GetNetwork(ctx, &argonv1.GetNetworkRequest{Name: args[0], Counters: true})
-		if err != nil {
-			return err
-		}
-		return output.ShowOne(sess.Out, *f, res, responseColumns(networkColumns(sess)), networkDetails, networkWarnings(res.GetNetwork()))
+func showCommand(networks commands) *cobra.Command {
+	return networks.Show(&cobra.Command{
+		Short:   "Show a network and its members' addresses",
+		Example: "  argon network show shop",
 	})
-	return cmd
 }
 
-func removeCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:   "rm NAME...",
+func removeCommand(networks commands) *cobra.Command {
+	return networks.Remove(&cobra.Command{
 		Short: "Remove networks",
 		Long: `Removes networks. A network cannot be removed while a machine, floating IP or
 firewall rule uses it.`,
-		Example:           "  argon network rm shop",
-		Args:              command.TakesSome("NAME"),
-		ValidArgsFunction: completion.Each(sess, completion.NetworkNames),
-	}
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		return sess.ForEach(args, "network %s removed", func(name string) error {
-			_, err := c.Networks.RemoveNetwork(ctx, &argonv1.RemoveNetworkRequest{Name: name})
-			return err
-		})
+		Example: "  argon network rm shop",
 	})
-	return cmd
 }
 
-func networkColumns(sess *session.Session) []output.Column[*argonv1.NetworkView] {
-	type view = *argonv1.NetworkView
+func networkColumns(sess *session.Session) []output.Column[*argonv1.Network] {
 	return []output.Column[view]{
-		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetNetwork().GetMeta().GetName()) }},
-		{Name: "subnet", Value: func(v view) output.Cell { return output.Plain(subnetText(v.GetNetwork().GetSpec())) }},
-		{Name: "egress", Value: func(v view) output.Cell { return output.Plain(egressText(v.GetNetwork().GetSpec())) }},
-		{Name: "interfaces", Value: func(v view) output.Cell { return output.Number(int(v.GetInterfaces())) }},
+		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+		{Name: "subnet", Value: func(v view) output.Cell { return output.Plain(subnetText(v.GetSpec())) }},
+		{Name: "egress", Value: func(v view) output.Cell { return output.Plain(egressText(v.GetSpec())) }},
+		{Name: "interfaces", Value: func(v view) output.Cell { return output.Number(int(v.GetStatus().GetInterfaces())) }},
 		{Name: "age", Value: func(v view) output.Cell {
-			return output.Plain(output.Age(sess.Now(), v.GetNetwork().GetMeta().GetCreated()))
+			return output.Plain(output.Age(sess.Now(), v.GetMeta().GetCreated()))
 		}},
 	}
 }
@@ -207,74 +168,36 @@ func encryptionText(s *argonv1.NetworkSpec) string {
 	return "unencrypted"
 }
 
-// responseColumns adapts the list columns to a GetNetworkResponse.
-func responseColumns(columns []output.Column[*argonv1.NetworkView]) []output.Column[*argonv1.GetNetworkResponse] {
-	var list []output.Column[*argonv1.GetNetworkResponse]
-	for _, c := range columns {
-		list = append(list, output.Column[*argonv1.GetNetworkResponse]{Name: c.Name, Value: func(r *argonv1.GetNetworkResponse) output.Cell { return c.Value(r.GetNetwork()) }})
+func details(n view) (fields []output.Column[view]) {
+	add := func(name, text string) { fields = append(fields, output.Text(name, func(view) string { return text })) }
+	var members, aliases, spoofed []string
+	for _, m := range n.GetStatus().GetMembers() {
+		address := cmp.Or(strings.Join(m.GetAddresses(), ","), m.GetMac())
+		members = append(members, fmt.Sprintf("%s %s (%s)", address, m.GetMachine(), cmp.Or(m.GetServer(), "unassigned")))
+		if len(m.GetAliases()) > 0 {
+			aliases = append(aliases, m.GetMachine()+": "+strings.Join(m.GetAliases(), ","))
+		}
+		if m.GetSpoofedPackets() > 0 {
+			spoofed = append(spoofed, fmt.Sprint(m.GetMachine(), ": ", m.GetSpoofedPackets()))
+		}
 	}
-	return list
-}
-
-// networkWarnings returns a field for each warning about a network.
-func networkWarnings(v *argonv1.NetworkView) (fields []output.Column[*argonv1.GetNetworkResponse]) {
-	for _, warning := range v.GetWarnings() {
-		if o := v.GetNetwork().GetSpec().GetOverlay(); o != nil && !o.GetEncrypted() {
+	add("members", strings.Join(members, ", "))
+	add("aliases", strings.Join(aliases, "; "))
+	add("spoofed packets", strings.Join(spoofed, "; "))
+	overlay := n.GetSpec().GetOverlay()
+	if overlay != nil {
+		add("mtu", strconv.Itoa(layout.OverlayMTU(overlay)))
+	}
+	add("between servers", encryptionText(n.GetSpec()))
+	add("bgp peer", peerText(n.GetSpec().GetBridged().GetBgpPeer()))
+	add("unavailable on", cmp.Or(strings.Join(n.GetStatus().GetUnavailableServers(), ", "), "-"))
+	add("problems", cmp.Or(strings.Join(n.GetStatus().GetProblems(), "; "), "-"))
+	add("id", n.GetMeta().GetId())
+	for _, warning := range n.GetStatus().GetWarnings() {
+		if overlay != nil && !overlay.GetEncrypted() {
 			warning += "; to prevent that, use a network created with `argon network create --encrypt`"
 		}
-		fields = append(fields, output.Column[*argonv1.GetNetworkResponse]{Name: "warning", Value: func(*argonv1.GetNetworkResponse) output.Cell { return output.Plain(warning) }})
+		add("warning", warning)
 	}
 	return fields
-}
-
-// networkDetails are the additional fields shown for a single network.
-var networkDetails = []output.Column[*argonv1.GetNetworkResponse]{
-	{Name: "members", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
-		var lines []string
-		for _, m := range r.GetMembers() {
-			lines = append(lines, fmt.Sprintf("%s %s (%s)", cmp.Or(strings.Join(m.GetAddresses(), ","), m.GetMac()), m.GetMachine(), cmp.Or(m.GetServer(), "unassigned")))
-		}
-		return output.Plain(strings.Join(lines, ", "))
-	}},
-	memberDetail("aliases", func(m *argonv1.NetworkMember) string { return strings.Join(m.GetAliases(), ",") }),
-	memberDetail("spoofed packets", func(m *argonv1.NetworkMember) string {
-		if m.GetSpoofedPackets() == 0 {
-			return ""
-		}
-		return fmt.Sprint(m.GetSpoofedPackets())
-	}),
-	output.Text("mtu", func(r *argonv1.GetNetworkResponse) string {
-		if o := r.GetNetwork().GetNetwork().GetSpec().GetOverlay(); o != nil {
-			return strconv.Itoa(layout.OverlayMTU(o))
-		}
-		return ""
-	}),
-	{Name: "between servers", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
-		return output.Plain(encryptionText(r.GetNetwork().GetNetwork().GetSpec()))
-	}},
-	{Name: "bgp peer", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
-		return output.Plain(peerText(r.GetNetwork().GetNetwork().GetSpec().GetBridged().GetBgpPeer()))
-	}},
-	{Name: "unavailable on", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
-		return output.Plain(cmp.Or(strings.Join(r.GetNetwork().GetUnavailableServers(), ", "), "-"))
-	}},
-	{Name: "problems", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
-		return output.Plain(cmp.Or(strings.Join(r.GetNetwork().GetProblems(), "; "), "-"))
-	}},
-	{Name: "id", Value: func(r *argonv1.GetNetworkResponse) output.Cell {
-		return output.Plain(r.GetNetwork().GetNetwork().GetMeta().GetId())
-	}},
-}
-
-// memberDetail returns a field that lists the members for which value is not empty.
-func memberDetail(name string, value func(*argonv1.NetworkMember) string) output.Column[*argonv1.GetNetworkResponse] {
-	return output.Text(name, func(r *argonv1.GetNetworkResponse) string {
-		var list []string
-		for _, m := range r.GetMembers() {
-			if text := value(m); text != "" {
-				list = append(list, m.GetMachine()+": "+text)
-			}
-		}
-		return strings.Join(list, "; ")
-	})
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
-	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
@@ -18,7 +17,6 @@ import (
 
 // settings holds the flags that "create" and "set" share.
 type settings struct {
-	cmd                *cobra.Command
 	spec               argonv1.NotifierSpec
 	delay              time.Duration
 	caFile, secretFile string
@@ -27,11 +25,11 @@ type settings struct {
 // specFields maps each flag to its field in a NotifierSpec.
 var specFields = map[string]string{
 	"webhook": "webhook_url", "smtp": "smtp_server", "smtp-user": "smtp_user", "smtp-plaintext": "smtp_plaintext",
-	"from": "from", "to": "to", "ca-file": "ca_pem", "delay": "delay",
+	"from": "from", "to": "to", "ca-file": "ca_pem", "delay": "delay", "secret-file": "secret",
 }
 
-func addSettings(cmd *cobra.Command) *settings {
-	s, flags := &settings{cmd: cmd}, cmd.Flags()
+func addSpecFlags(cmd *cobra.Command) *argonv1.NotifierSpec {
+	s, flags := &settings{}, cmd.Flags()
 	flags.StringVar(&s.spec.WebhookUrl, "webhook", "", "post notifications as JSON to this `URL`")
 	flags.StringVar(&s.spec.SmtpServer, "smtp", "", "send email through `HOST:PORT`, with implicit TLS on port 465 and STARTTLS on other ports")
 	flags.StringVar(&s.spec.SmtpUser, "smtp-user", "", "log in to the SMTP server as `USER`")
@@ -42,31 +40,26 @@ func addSettings(cmd *cobra.Command) *settings {
 	flags.StringVar(&s.caFile, "ca-file", "", "verify the destination with the PEM certificates in `FILE` instead of the system's")
 	flags.DurationVar(&s.delay, "delay", 0, "how long a warning must be present, or absent, before a message is sent (initially 30s)")
 	completion.Files(cmd, "secret-file", "ca-file")
-	return s
+	cmd.PreRunE = s.complete
+	return &s.spec
 }
 
-// request returns the changes that the flags describe.
-func (s *settings) request(name string) (*argonv1.SetNotifierRequest, error) {
+// complete sets the fields that are not bound to a flag.
+func (s *settings) complete(cmd *cobra.Command, _ []string) error {
 	ca, caErr := cliflag.ReadSmallFile("--ca-file", s.caFile)
 	value, secretErr := cliflag.ReadSmallFile("--secret-file", s.secretFile)
 	if err := cmp.Or(caErr, secretErr); err != nil {
-		return nil, err
+		return err
 	}
 	if s.caFile != "" && len(ca) == 0 {
-		return nil, fmt.Errorf("--ca-file %s is empty", s.caFile)
+		return fmt.Errorf("--ca-file %s is empty", s.caFile)
 	}
-	req, changed := &argonv1.SetNotifierRequest{Name: name, Spec: &s.spec, UpdateMask: &fieldmaskpb.FieldMask{}}, s.cmd.Flags().Changed
-	req.Spec.CaPem = string(ca)
-	if changed("delay") {
-		req.Spec.Delay = durationpb.New(s.delay)
+	s.spec.CaPem = string(ca)
+	if cmd.Flags().Changed("delay") {
+		s.spec.Delay = durationpb.New(s.delay)
 	}
-	if changed("secret-file") {
-		req.Secret = proto.String(strings.TrimRight(string(value), "\r\n"))
+	if cmd.Flags().Changed("secret-file") {
+		s.spec.Secret = proto.String(strings.TrimRight(string(value), "\r\n"))
 	}
-	for flag, field := range specFields {
-		if changed(flag) {
-			req.UpdateMask.Paths = append(req.UpdateMask.Paths, field)
-		}
-	}
-	return req, nil
+	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 )
 
@@ -28,7 +29,8 @@ func acrossProjects(whoAmI func(context.Context) (*argonv1.WhoAmIResponse, error
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 			method := req.Spec().Schema.(protoreflect.MethodDescriptor)
 			in, out := method.Input().Fields().ByName("page_token"), method.Output().Fields().ByName("next_page_token")
-			if perm := proto.GetExtension(method.Options(), argonv1.E_Permission).(*argonv1.Permission); in == nil || perm.GetScope() != argonv1.AccessScope_ACCESS_SCOPE_PROJECT {
+			perm := proto.GetExtension(method.Options(), argonv1.E_Permission).(*argonv1.Permission)
+			if in == nil || schema.Permission(perm, req.Any()).GetScope() != argonv1.AccessScope_ACCESS_SCOPE_PROJECT {
 				return next(ctx, req)
 			}
 			request := req.Any().(proto.Message).ProtoReflect()

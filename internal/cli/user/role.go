@@ -15,7 +15,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
-	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -55,7 +54,7 @@ func bindingCommand(sess *session.Session, verb, short, done string, call func(c
 	cmd.Flags().StringVar(&v.Group, "group", "", "`NAME` of the group")
 	cmd.Flags().BoolVar(&v.Binding.Cluster, "cluster", false, "apply to the whole cluster instead of the project that --project names")
 	completion.Flag(sess, cmd, "user", completion.UserNames)
-	completion.Flag(sess, cmd, "group", crud.Names[*argonv1.Group])
+	completion.Flag(sess, cmd, "group", completion.Names[*argonv1.Group])
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
 		var ok bool
 		switch v.Binding.Role, ok = record.ParseEnum[argonv1.AccessRole](args[0]); {

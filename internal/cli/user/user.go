@@ -13,7 +13,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
-	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/login"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
@@ -41,7 +40,7 @@ grant a role, directly or to one of the user's groups.`,
 	cmd.Flags().StringVar(&spec.DisplayName, "display-name", "", "the user's full `NAME`")
 	cmd.Flags().StringArrayVar(&spec.Groups, "group", nil, "add the user to `GROUP` (repeatable)")
 	cmd.MarkFlagsMutuallyExclusive("no-password", "password-stdin")
-	completion.Flag(sess, cmd, "group", crud.Names[*argonv1.Group])
+	completion.Flag(sess, cmd, "group", completion.Names[*argonv1.Group])
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
 		req := &argonv1.CreateUserRequest{Name: args[0], Spec: spec}
 		if !*noPassword {
@@ -69,7 +68,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 	cmd.Flags().BoolVar(&spec.Disabled, "disabled", false, "end the user's sessions, and refuse the user's logins, tokens and certificates")
 	groups.Add(cmd, "group", "add the user to `GROUP`")
 	groups.AddRemoval(cmd, "remove-group", "remove the user from `GROUP`")
-	completion.Flag(sess, cmd, "group", crud.Names[*argonv1.Group])
+	completion.Flag(sess, cmd, "group", completion.Names[*argonv1.Group])
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		old, err := c.Access.GetUser(ctx, &argonv1.GetUserRequest{Name: args[0]})
 		if err != nil {

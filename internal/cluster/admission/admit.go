@@ -11,6 +11,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -87,6 +88,10 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	if err := checkLoopback(server, p.Identity.Address); err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
+	revision, err := p.Store.Revision(ctx)
+	if err != nil {
+		return nil, err
+	}
 	servers, err := p.Store.Servers.List(ctx)
 	if err != nil {
 		return nil, err
@@ -112,9 +117,6 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	if err := CheckConflicts(server, servers); err != nil {
 		return nil, err
 	}
-	// List networks after servers, so that no new network is missed. Creating a network updates the
-	// oldest server's record, and this admission writes that record too. If a network is created
-	// after this listing, the admission therefore fails with a conflict.
 	networks, err := p.Store.Networks.List(ctx)
 	if err != nil {
 		return nil, err
@@ -132,12 +134,7 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	}
 	pki.RecordCertificate(server, cert, record.CAIDs(c))
 	recordTokenUse(rec, server.GetMeta().GetId())
-	// Every admission also writes the oldest server's record, so that concurrent admissions
-	// conflict. Otherwise two servers could join with the same address.
-	txn := p.Store.Txn().Put(rec)
-	if len(servers) > 0 {
-		txn.Put(servers[0])
-	}
+	txn := p.Store.Txn().Put(rec).Serialize(revision) // Another server or a new network could take the address.
 	if server.GetMeta().GetRevision() == 0 {
 		txn.Create(server)
 	} else {
@@ -230,7 +227,7 @@ func CheckConflicts(s *argonv1.Server, servers []*argonv1.Server) error {
 
 // checkNetworks rejects a joining server if one of its host addresses lies in the subnet of a
 // workload network. Other servers would route traffic for that address into the workload network.
-func checkNetworks(s *argonv1.Server, networks []*argonv1.Network) error {
+func checkNetworks(s *argonv1.Server, networks []*catalogv1.Network) error {
 	for _, address := range record.HostAddresses(s) {
 		for _, n := range networks {
 			if lan := record.Range(n); lan.Contains(address) {
@@ -248,9 +245,9 @@ func checkNetworks(s *argonv1.Server, networks []*argonv1.Network) error {
 
 // checkTunnels rejects a server whose address family differs from that of the other servers,
 // because network tunnels cannot connect IPv4 to IPv6.
-func checkTunnels(s *argonv1.Server, servers []*argonv1.Server, networks []*argonv1.Network) error {
+func checkTunnels(s *argonv1.Server, servers []*argonv1.Server, networks []*catalogv1.Network) error {
 	address, err := netip.ParseAddr(s.GetAddress())
-	hasTunnels := slices.ContainsFunc(networks, func(n *argonv1.Network) bool { return len(record.Subnets(n)) > 0 })
+	hasTunnels := slices.ContainsFunc(networks, func(n *catalogv1.Network) bool { return len(record.Subnets(n)) > 0 })
 	if err != nil || s.GetWitness() || !hasTunnels {
 		return nil
 	}

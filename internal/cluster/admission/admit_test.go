@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -11,24 +12,24 @@ import (
 // TestCheckNetworks checks that a server cannot join if its address lies in the subnet of a network
 // that machines use.
 func TestCheckNetworks(t *testing.T) {
-	shop := &argonv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
+	shop := &catalogv1.Network{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/16"}}},
 	}}
-	lan := &argonv1.Network{Meta: &argonv1.Meta{Name: "office"}, Spec: &argonv1.NetworkSpec{
+	lan := &catalogv1.Network{Meta: &argonv1.Meta{Name: "office"}, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Subnets: []string{"192.0.2.0/24"}, Range: "192.0.2.100-192.0.2.150"}},
 	}}
 	for _, tt := range []struct {
 		address  string
-		networks []*argonv1.Network
+		networks []*catalogv1.Network
 		want     string
 	}{
 		{"10.128.3.4", nil, ""},
-		{"10.129.3.4", []*argonv1.Network{shop}, ""},
-		{"s5.example.org", []*argonv1.Network{shop}, ""},
-		{"10.128.3.4", []*argonv1.Network{shop}, "network shop"},
-		{"::ffff:10.128.3.4", []*argonv1.Network{shop}, "network shop"},
-		{"192.0.2.11", []*argonv1.Network{shop, lan}, ""},
-		{"192.0.2.120", []*argonv1.Network{shop, lan}, "address range of network office"},
+		{"10.129.3.4", []*catalogv1.Network{shop}, ""},
+		{"s5.example.org", []*catalogv1.Network{shop}, ""},
+		{"10.128.3.4", []*catalogv1.Network{shop}, "network shop"},
+		{"::ffff:10.128.3.4", []*catalogv1.Network{shop}, "network shop"},
+		{"192.0.2.11", []*catalogv1.Network{shop, lan}, ""},
+		{"192.0.2.120", []*catalogv1.Network{shop, lan}, "address range of network office"},
 	} {
 		err := checkNetworks(&argonv1.Server{Address: tt.address, Roles: record.AllRoles()}, tt.networks)
 		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
@@ -40,14 +41,14 @@ func TestCheckNetworks(t *testing.T) {
 // TestCheckTunnels checks that servers connected by overlay networks must use the same address
 // family.
 func TestCheckTunnels(t *testing.T) {
-	shop := &argonv1.Network{Spec: &argonv1.NetworkSpec{
+	shop := &catalogv1.Network{Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/16"}}},
 	}}
-	lan := &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}}
+	lan := &catalogv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}}
 	for _, tt := range []struct {
 		own, other string
 		witness    bool
-		network    *argonv1.Network
+		network    *catalogv1.Network
 		good       bool
 	}{
 		{"192.0.2.1", "192.0.2.2", false, shop, true},
@@ -59,7 +60,7 @@ func TestCheckTunnels(t *testing.T) {
 		{"192.0.2.1", "2001:db8::2", false, lan, true},
 		{"192.0.2.1", "s2.example.org", false, shop, true},
 	} {
-		err := checkTunnels(&argonv1.Server{Address: tt.own, Witness: tt.witness, Roles: record.AllRoles()}, []*argonv1.Server{{Address: tt.other, Roles: record.AllRoles()}}, []*argonv1.Network{tt.network})
+		err := checkTunnels(&argonv1.Server{Address: tt.own, Witness: tt.witness, Roles: record.AllRoles()}, []*argonv1.Server{{Address: tt.other, Roles: record.AllRoles()}}, []*catalogv1.Network{tt.network})
 		if (err == nil) != tt.good {
 			t.Errorf("%s joins %s, witness: %v: %v", tt.own, tt.other, tt.witness, err)
 		}

@@ -131,7 +131,9 @@ func (c call) updateRecords(ctx context.Context, req *confinedv1.UpdateRecordsRe
 	// Keep a conflict error in this variable instead of returning it to c.decide. c.decide would
 	// retry with newer records, and newer records cannot resolve a conflict.
 	var conflict error
+	var txn *catalog.Txn
 	err := c.decide(ctx, func(st *catalog.State) (err error) {
+		txn = c.Store.TxnOn(st)
 		if changed, err = checkUpdate(st, c.caller, update); errors.Is(err, catalog.ErrConflict) {
 			conflict, err = err, nil
 		}
@@ -147,7 +149,6 @@ func (c call) updateRecords(ctx context.Context, req *confinedv1.UpdateRecordsRe
 	if len(changed) == 0 {
 		return &confinedv1.UpdateRecordsResponse{Revision: update[0].GetMeta().GetRevision()}, nil
 	}
-	txn := c.Store.Txn()
 	for _, r := range changed {
 		txn.Put(r) // The transaction fails unless etcd still has the revision that was checked.
 	}

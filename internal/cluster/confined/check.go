@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -82,7 +83,7 @@ func (c checker) record(is named) (named, error) {
 		return apply(catalog.KindVolume, c.st.Volumes.Get(id), is, c.volume)
 	case *argonv1.Checkpoint:
 		return apply(catalog.KindCheckpoint, c.st.Checkpoints.Get(id), is, c.checkpoint)
-	case *argonv1.FloatingIP:
+	case *catalogv1.FloatingIP:
 		return apply(catalog.KindFloatingIP, c.st.FloatingIPs.Get(id), is, c.floatingIP)
 	case *argonv1.Image:
 		was := c.st.Images.Get(id)
@@ -96,7 +97,7 @@ func (c checker) record(is named) (named, error) {
 }
 
 // floatingIP lets a server acknowledge that it has released a floating IP.
-func (c checker) floatingIP(was, _, next *argonv1.FloatingIP) error {
+func (c checker) floatingIP(was, _, next *catalogv1.FloatingIP) error {
 	record.AcknowledgeRelease(next, c.caller)
 	if len(next.GetPendingReleases()) == len(was.GetPendingReleases()) {
 		return denied("change a floating IP that it does not have to release")

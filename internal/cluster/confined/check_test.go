@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -21,7 +22,7 @@ type (
 	volume     = argonv1.Volume
 	image      = argonv1.Image
 	checkpoint = argonv1.Checkpoint
-	floatingIP = argonv1.FloatingIP
+	floatingIP = catalogv1.FloatingIP
 )
 
 func wireGuardKey(fill byte) string {
@@ -69,7 +70,7 @@ func fixture() *catalog.State {
 	st.Volumes.Put("foreign", &volume{Meta: meta("foreign"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "other", inSync)}})
 	st.Volumes.Put("idle", &volume{Meta: meta("idle"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "me", inSync)}})
 	st.Volumes.Put("behind", &volume{Meta: meta("behind"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "other", inSync), on(2, "me", creating)}})
-	releases := []*argonv1.FloatingIPRelease{{ServerId: "me"}, {ServerId: "other"}}
+	releases := []*catalogv1.FloatingIPRelease{{ServerId: "me"}, {ServerId: "other"}}
 	st.FloatingIPs.Put("moved", &floatingIP{Meta: meta("moved"), PendingReleases: releases})
 	st.FloatingIPs.Put("foreign", &floatingIP{Meta: meta("foreign"), PendingReleases: releases[1:]})
 	for _, id := range []string{"base", "unused"} {

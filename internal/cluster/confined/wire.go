@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	confinedv1 "github.com/argon-cluster/argon/api/argon/confined/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -36,7 +37,7 @@ func wrap(r catalog.Record) *confinedv1.Record {
 		w.Record = &confinedv1.Record_Image{Image: r}
 	case *argonv1.Checkpoint:
 		w.Record = &confinedv1.Record_Checkpoint{Checkpoint: r}
-	case *argonv1.FloatingIP:
+	case *catalogv1.FloatingIP:
 		w.Record = &confinedv1.Record_FloatingIp{FloatingIp: r}
 	}
 	return w

@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/access"
 	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
-	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/firewall"
 	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
 	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
@@ -46,7 +46,7 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *catalogv1.Back
 	}
 	if c.App != nil {
 		d.App.History, d.Machine = rollbackTarget(d.App), catalog.Named(&st.Machines, appplan.Name(c.App, 1))
-		addresses := networks.Successors{}
+		addresses := firewall.Successors{}
 		for m := range st.InstancesOf(c.App.GetMeta().GetId()) {
 			addresses.AddAddresses(m, m.GetMeta().GetId())
 		}
@@ -161,7 +161,7 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.
 		Settings: st.Cluster.GetSettings(), Projects: permanent(st, &st.Projects), Users: permanent(st, &st.Users), Groups: permanent(st, &st.Groups),
 		Notifiers: permanent(st, &st.Notifiers), DevicePools: permanent(st, &st.DevicePools), Policies: permanent(st, &st.BackupPolicies),
 		Networks: permanent(st, &st.Networks), FirewallRules: permanent(st, &st.Firewall),
-		FloatingIps: slices.DeleteFunc(permanent(st, &st.FloatingIPs), (*argonv1.FloatingIP).GetRemoving),
+		FloatingIps: slices.DeleteFunc(permanent(st, &st.FloatingIPs), (*catalogv1.FloatingIP).GetRemoving),
 	}
 	if name := j.spec.GetPolicy(); name != "" {
 		p := catalog.Named(&st.BackupPolicies, name)

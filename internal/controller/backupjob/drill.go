@@ -22,6 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/shares"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
@@ -190,7 +191,7 @@ func (j *job) removeProject(ctx context.Context, st *catalog.State) (first error
 		note(secrets.Service{Env: env}.RemoveSecret(ctx, &argonv1.RemoveSecretRequest{Name: s.GetMeta().GetName()}))
 	}
 	for n := range st.Networks.InProject() {
-		note(networks.Service{Env: env}.RemoveNetwork(ctx, &argonv1.RemoveNetworkRequest{Name: n.GetMeta().GetName()}))
+		note(nil, standard.Delete(ctx, env, networks.Kind(), n.GetMeta().GetName()))
 	}
 	if first == nil {
 		note(nil, j.poll(ctx, func(st *catalog.State) (bool, error) { return len(slices.Collect(st.Volumes.InProject())) == 0, nil }))

@@ -62,7 +62,7 @@ func jobWith(t *testing.T, records ...catalog.Record) *job {
 	running.Go(func() { _ = view.Run(t.Context()) })
 	t.Cleanup(running.Wait)
 	for _, r := range records {
-		if err := store.Txn().Create(r).Commit(t.Context()); err != nil {
+		if err := store.Txn().CreateUnchecked(r).Commit(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -70,14 +70,14 @@ func jobWith(t *testing.T, records ...catalog.Record) *job {
 }
 
 func TestRuleNeedsItsNetworkAndAFreeName(t *testing.T) {
-	rule := func(name, networkID string) *argonv1.FirewallRule {
+	rule := func(name, networkID string) *catalogv1.FirewallRule {
 		spec := &argonv1.FirewallRuleSpec{NetworkId: networkID}
-		return &argonv1.FirewallRule{Meta: &argonv1.Meta{Name: name}, Spec: spec}
+		return &catalogv1.FirewallRule{Meta: &argonv1.Meta{Name: name}, Spec: spec}
 	}
-	n := &argonv1.Network{Meta: &argonv1.Meta{Id: "n", Name: "n"}}
+	n := &catalogv1.Network{Meta: &argonv1.Meta{Id: "n", Name: "n"}}
 	r := &restorer{
 		restoreJob: &restoreJob{job: jobWith(t, n, rule("r", "other"), rule("r-"+shortHash("n"), "other"))},
-		definition: &catalogv1.BackupDefinition{Networks: []*argonv1.Network{n}},
+		definition: &catalogv1.BackupDefinition{Networks: []*catalogv1.Network{n}},
 	}
 	for networkID, want := range map[string]argonv1.ErrorReason{"n": resource.ReasonExists, "missing": resource.ReasonNotFound} {
 		if err := r.restoreRule(t.Context(), nil, rule("r", networkID)); reasonOf(err) != want {

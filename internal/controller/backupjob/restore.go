@@ -290,7 +290,7 @@ func (r *restorer) replaced(st *catalog.State) (backupplan.Workload, error) {
 func (r *restorer) dryRun(ctx context.Context) error {
 	st, err := r.CurrentState(ctx)
 	if err == nil {
-		_, err = r.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error { return (&plan{restorer: r, txn: txn}).build(st) })
+		_, err = r.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error { return (&plan{restorer: r, txn: txn}).build(ctx, st) })
 	}
 	return err
 }
@@ -302,7 +302,7 @@ func (r *restorer) applyPlan(ctx context.Context, change func(*argonv1.BackupJob
 	var p *plan
 	_, err := r.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		p = &plan{restorer: r, txn: txn}
-		if err := p.build(st); err != nil {
+		if err := p.build(ctx, st); err != nil {
 			return err
 		}
 		return r.edit(st, txn, func(own *argonv1.BackupJob) {

@@ -23,7 +23,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/notifiers"
 	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
-	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 )
@@ -60,11 +59,11 @@ const instanceTimeout = 10 * time.Second
 // restoreFloatingIPs creates the missing floating IPs. Their workloads must have been restored.
 func (r *restorer) restoreFloatingIPs(ctx context.Context) error {
 	names, deadline := r.savedNames(), time.Now().Add(instanceTimeout)
-	restore := func(ctx context.Context, _ *catalog.State, saved *argonv1.FloatingIP) error {
-		req := &argonv1.CreateFloatingIPRequest{Name: saved.GetMeta().GetName(), Spec: proto.CloneOf(saved.GetSpec())}
-		reference.Rename(req, func(ref reference.Reference) string { return cmp.Or(names[ref.Name], ref.Name) })
+	restore := func(ctx context.Context, _ *catalog.State, saved *catalogv1.FloatingIP) error {
+		a := proto.CloneOf(saved)
+		schema.RewriteReferences(a, func(ref schema.Reference) string { return cmp.Or(names[ref.Name], ref.Name) })
 		return r.poll(ctx, func(*catalog.State) (bool, error) {
-			_, err := networks.FloatingIPs{Env: r.Env}.CreateFloatingIP(ctx, req)
+			err := r.createResource(ctx, networks.FloatingIPKind(), a)
 			if err != nil && reasonOf(err) != resource.ReasonExists && time.Now().Before(deadline) {
 				return false, nil
 			}
@@ -131,13 +130,13 @@ func (r *restorer) shareNetworks(ctx context.Context, st *catalog.State, saved *
 
 // restoreNetwork creates a network. It replaces the default network of a cluster that has no workloads,
 // because that network was created automatically, with other subnets.
-func (r *restorer) restoreNetwork(ctx context.Context, st *catalog.State, saved *argonv1.Network) error {
+func (r *restorer) restoreNetwork(ctx context.Context, st *catalog.State, saved *catalogv1.Network) error {
 	name := saved.GetMeta().GetName()
 	if n := catalog.Named(&st.Networks, name); n != nil {
 		if name != record.DefaultNetwork || st.Machines.Len()+st.Apps.Len() > 0 || proto.Equal(n.GetSpec(), saved.GetSpec()) {
 			return nil
 		}
-		if _, err := (networks.Service{Env: r.Env}).RemoveNetwork(ctx, &argonv1.RemoveNetworkRequest{Name: name}); err != nil {
+		if err := standard.Delete(ctx, r.Env, networks.Kind(), name); err != nil {
 			return err
 		}
 	}
@@ -211,15 +210,12 @@ func (r *restorer) restoreSecret(ctx context.Context, st *catalog.State, saved *
 	})
 }
 
-func (r *restorer) restoreNotifier(ctx context.Context, _ *catalog.State, saved *argonv1.Notifier) error {
-	spec := proto.CloneOf(saved.GetSpec())
-	if url := r.internalSecret(sender.URLSecretName(saved)); url != "" {
-		spec.WebhookUrl = url
-	}
-	_, err := notifiers.Service{Env: r.Env}.CreateNotifier(ctx, &argonv1.CreateNotifierRequest{
-		Name: saved.GetMeta().GetName(), Spec: spec, Secret: new(r.internalSecret(sender.SecretName(saved))),
-	})
-	return err
+func (r *restorer) restoreNotifier(ctx context.Context, _ *catalog.State, saved *catalogv1.Notifier) error {
+	n := proto.CloneOf(saved)
+	proto.Merge(n, &catalogv1.Notifier{Spec: &argonv1.NotifierSpec{
+		WebhookUrl: r.internalSecret(sender.URLSecretName(saved)), Secret: new(r.internalSecret(sender.SecretName(saved))),
+	}})
+	return r.createResource(ctx, notifiers.Kind(), n)
 }
 
 func (r *restorer) restoreDevicePool(ctx context.Context, _ *catalog.State, saved *catalogv1.DevicePool) error {
@@ -231,33 +227,32 @@ func (r *restorer) createResource(ctx context.Context, k standard.Kind, saved sc
 	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		from := proto.CloneOf(saved)
 		r.dropForeignGrants(st, from)
-		_, err := standard.Write{Env: r.Env, State: st, Txn: txn}.Create(ctx, k, from)
+		_, err := r.write(st, txn).Create(ctx, k, from)
 		return err
 	})
 }
 
+func (r *restorer) write(st *catalog.State, txn *catalog.Txn) standard.Write {
+	return standard.Write{Env: r.Env, State: st, Txn: txn, Restoring: true}
+}
+
+// metaNamed returns the meta of a saved record for its copy, which may be in another project.
+func metaNamed(name string, saved record.Named) *argonv1.Meta {
+	meta := saved.GetMeta()
+	return &argonv1.Meta{Name: name, Labels: meta.GetLabels(), DeletionProtection: meta.GetDeletionProtection()}
+}
+
 // restorePolicy creates a paused policy, so that a half-recovered cluster makes no backups.
-func (r *restorer) restorePolicy(ctx context.Context, st *catalog.State, saved *catalogv1.BackupPolicy) error {
+func (r *restorer) restorePolicy(ctx context.Context, _ *catalog.State, saved *catalogv1.BackupPolicy) error {
 	name, spec := saved.GetMeta().GetName(), cmp.Or(proto.CloneOf(saved.GetSpec()), &argonv1.BackupPolicySpec{})
 	if spec.Paused = true; name == r.backup.GetPolicy() { // The target may have another name here.
 		spec.Target = r.spec.GetTarget()
 	}
-	spec.Projects = existingProjects(st, spec.GetProjects())
 	err := r.createResource(ctx, backups.PolicyKind(), &catalogv1.BackupPolicy{Meta: saved.GetMeta(), Spec: spec})
 	if err == nil {
 		r.notef("backup policy %s is paused: check the settings of its target, and resume it once the recovery is complete", name)
 	}
 	return err
-}
-
-// existingProjects drops the removed projects from a policy's list, unless none would remain. An empty list would
-// select all projects.
-func existingProjects(st *catalog.State, names []string) []string {
-	removed := func(name string) bool { return st.ProjectByKey(record.ProjectKey(name)) == nil }
-	if existing := slices.DeleteFunc(slices.Clone(names), removed); len(existing) > 0 {
-		return existing
-	}
-	return names
 }
 
 // restoreSettings copies the settings that do not depend on the site to a cluster without workloads.

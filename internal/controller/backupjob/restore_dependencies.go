@@ -60,24 +60,24 @@ func eachWithState[R any](ctx context.Context, env *resource.Env, records []R, c
 	return nil
 }
 
-func (r *restorer) neededNetworks() []*argonv1.Network {
+func (r *restorer) neededNetworks() []*catalogv1.Network {
 	list := slices.Clone(r.definition.GetNetworks())
 	switch {
 	case r.options.GetNetwork() != "":
 		return nil
 	case r.isDrill() && r.to.GetKind() == catalog.KindMachine: // for user-mode NICs
-		return append(list, &argonv1.Network{Meta: &argonv1.Meta{Name: record.DefaultNetwork}})
+		return append(list, &catalogv1.Network{Meta: &argonv1.Meta{Name: record.DefaultNetwork}})
 	}
 	return list
 }
 
 // findNetwork returns the saved network if the project can use it, and otherwise its namesake or nil.
-func findNetwork(st *catalog.State, saved *argonv1.Network) *argonv1.Network {
+func findNetwork(st *catalog.State, saved *catalogv1.Network) *catalogv1.Network {
 	return cmp.Or(tenancy.Network(st, saved.GetMeta().GetId()), tenancy.Network(st, saved.GetMeta().GetName()))
 }
 
 // createNetwork creates a network with its firewall rules, unless the project has one of that name.
-func (r *restorer) createNetwork(ctx context.Context, st *catalog.State, saved *argonv1.Network) (err error) {
+func (r *restorer) createNetwork(ctx context.Context, st *catalog.State, saved *catalogv1.Network) (err error) {
 	if findNetwork(st, saved) == nil {
 		if err := r.newNetwork(ctx, saved); err != nil {
 			return resource.PrefixError("create a network for the workload", err)
@@ -100,26 +100,28 @@ func (r *restorer) createNetwork(ctx context.Context, st *catalog.State, saved *
 	return eachWithState(ctx, r.Env, r.savedRules(saved), r.restoreRule)
 }
 
-func isIsolated(n *argonv1.Network) bool { return n.GetSpec().GetOverlay().GetIsolated() }
+func isIsolated(n *catalogv1.Network) bool { return n.GetSpec().GetOverlay().GetIsolated() }
 
 func (j *job) createdDuringJob(r record.Named) bool {
 	return r.GetMeta().GetCreatedRevision() > j.spec.GetMeta().GetCreatedRevision()
 }
 
 // newNetwork creates a network with its former subnets if possible, and otherwise with free ones.
-func (r *restorer) newNetwork(ctx context.Context, saved *argonv1.Network) error {
-	req := &argonv1.CreateNetworkRequest{Name: saved.GetMeta().GetName(), Spec: proto.CloneOf(saved.GetSpec()), Labels: saved.GetMeta().GetLabels()}
+func (r *restorer) newNetwork(ctx context.Context, saved *catalogv1.Network) error {
+	name := saved.GetMeta().GetName()
+	n := &argonv1.Network{Meta: metaNamed(name, saved), Spec: proto.CloneOf(saved.GetSpec())}
 	if r.isDrill() {
-		req.Spec = &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Isolated: true}}}
+		n.Meta.DeletionProtection = false
+		n.Spec = &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Isolated: true}}}
 	}
-	networks := networks.Service{Env: r.Env}
-	_, err := networks.CreateNetwork(ctx, req)
-	if overlay, why := req.GetSpec().GetOverlay(), reasonOf(err); overlay != nil && (why == resource.ReasonInUse || why == resource.ReasonNotAllowed) {
-		r.notef("network %s gets new subnets, because %s cannot be used", req.GetName(), strings.Join(overlay.GetSubnets(), " and "))
-		overlay.Subnets = nil
-		_, err = networks.CreateNetwork(ctx, req)
+	err := r.createResource(ctx, networks.Kind(), n)
+	overlay, why := n.GetSpec().GetOverlay(), reasonOf(err)
+	if overlay == nil || why != resource.ReasonInUse && why != resource.ReasonNotAllowed {
+		return err
 	}
-	return err
+	r.notef("network %s gets new subnets, because %s cannot be used", name, strings.Join(overlay.GetSubnets(), " and "))
+	overlay.Subnets = nil
+	return r.createResource(ctx, networks.Kind(), n)
 }
 
 // createImage imports an image from the backup, unless the project has the same one.

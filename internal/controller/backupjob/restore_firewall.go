@@ -12,12 +12,14 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/firewall"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
@@ -36,7 +38,7 @@ func (r *restorer) savedNames() map[string]string {
 	return names
 }
 
-func (r *restorer) savedNetwork(id string) *argonv1.Network {
+func (r *restorer) savedNetwork(id string) *catalogv1.Network {
 	for _, n := range r.definition.GetNetworks() {
 		if n.GetMeta().GetId() == id {
 			return n
@@ -45,14 +47,14 @@ func (r *restorer) savedNetwork(id string) *argonv1.Network {
 	return nil
 }
 
-func (r *restorer) savedRules(n *argonv1.Network) []*argonv1.FirewallRule {
-	return slices.DeleteFunc(slices.Clone(r.definition.GetFirewallRules()), func(rule *argonv1.FirewallRule) bool {
+func (r *restorer) savedRules(n *catalogv1.Network) []*catalogv1.FirewallRule {
+	return slices.DeleteFunc(slices.Clone(r.definition.GetFirewallRules()), func(rule *catalogv1.FirewallRule) bool {
 		return rule.GetSpec() == nil || rule.GetSpec().GetNetworkId() != n.GetMeta().GetId()
 	})
 }
 
 // restoreRule creates a saved rule, unless its network has a rule of that name.
-func (r *restorer) restoreRule(ctx context.Context, _ *catalog.State, saved *argonv1.FirewallRule) error {
+func (r *restorer) restoreRule(ctx context.Context, _ *catalog.State, saved *catalogv1.FirewallRule) error {
 	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		from := r.savedNetwork(saved.GetSpec().GetNetworkId())
 		n, name := findNetwork(st, from), saved.GetMeta().GetName()
@@ -62,25 +64,30 @@ func (r *restorer) restoreRule(ctx context.Context, _ *catalog.State, saved *arg
 		for _, name := range []string{name, record.WithSuffix(name, shortHash(n.GetMeta().GetId()))} {
 			switch existing := catalog.Named(&st.Firewall, name); {
 			case existing == nil:
-				return networks.PlanRestoredRule(st, txn, name, r.translateRule(st, saved, n))
+				return createRule(ctx, r.write(st, txn), metaNamed(name, saved), r.translateRule(st, saved, n))
 			case existing.GetSpec().GetNetworkId() == n.GetMeta().GetId():
 				return nil
 			}
 		}
-		return resource.AlreadyExists("rule", name)
+		return resource.AlreadyExists(catalog.KindFirewallRule, name)
 	})
+}
+
+func createRule(ctx context.Context, w standard.Write, meta *argonv1.Meta, spec *argonv1.FirewallRuleSpec) error {
+	_, err := w.Create(ctx, firewall.Kind(), &argonv1.FirewallRule{Meta: meta, Spec: spec})
+	return err
 }
 
 // translateRule returns the spec of a saved rule for network n. If n lacks a saved subnet, a rule for that
 // whole subnet, and a deny rule for a part of it, also match n's subnet of the same IP version.
 func (r *restorer) translateRule(
-	st *catalog.State, saved *argonv1.FirewallRule, n *argonv1.Network,
+	st *catalog.State, saved *catalogv1.FirewallRule, n *catalogv1.Network,
 ) *argonv1.FirewallRuleSpec {
 	s, names := proto.CloneOf(saved.GetSpec()), r.savedNames()
 	s.NetworkId = n.GetMeta().GetId()
 	for _, peer := range record.Peers(s) {
 		namesake := catalog.Named(&st.Machines, names[peer.GetMachineId()])
-		if networks.IsAbsent(st, peer, s.GetNetworkId()) && record.HasNIC(namesake.GetSpec(), s.GetNetworkId()) {
+		if firewall.IsAbsent(st, peer, s.GetNetworkId()) && record.HasNIC(namesake.GetSpec(), s.GetNetworkId()) {
 			peer.Kind = record.MachinePeer(namesake.GetMeta().GetId()).GetKind()
 		}
 	}
@@ -108,8 +115,8 @@ func setSides(s *argonv1.FirewallRuleSpec, targets, others []*argonv1.FirewallPe
 }
 
 // instances returns at least one instance of a restored app, with the fields that firewall rules match.
-func (p *plan) instances(st *catalog.State, app *argonv1.App) (list []*argonv1.Machine, _ networks.Successors) {
-	savedIDs, successors := map[string]string{}, networks.Successors{}
+func (p *plan) instances(st *catalog.State, app *argonv1.App) (list []*argonv1.Machine, _ firewall.Successors) {
+	savedIDs, successors := map[string]string{}, firewall.Successors{}
 	for _, m := range p.definition.GetMachines() {
 		savedIDs[m.GetName()] = m.GetId()
 	}
@@ -131,7 +138,7 @@ func (p *plan) instances(st *catalog.State, app *argonv1.App) (list []*argonv1.M
 		}
 		list = append(list, &argonv1.Machine{Meta: meta, Spec: app.GetSpec().GetTemplate()})
 	}
-	addresses, first := networks.Successors{}, p.definition.GetMachine()
+	addresses, first := firewall.Successors{}, p.definition.GetMachine()
 	addresses.AddAddresses(first, first.GetMeta().GetId()) // Older backups lack the addresses of the other instances.
 	maps.Copy(addresses, p.definition.GetInstanceAddresses())
 	for address, savedID := range addresses {
@@ -143,14 +150,14 @@ func (p *plan) instances(st *catalog.State, app *argonv1.App) (list []*argonv1.M
 }
 
 // firewall adds the changes of firewall rules that protect the restored machine or instances.
-func (p *plan) firewall(st *catalog.State, restored []*argonv1.Machine, successors networks.Successors) error {
+func (p *plan) firewall(ctx context.Context, st *catalog.State, restored []*argonv1.Machine, successors firewall.Successors) error {
 	if p.isDrill() { // A drill's networks are isolated, and hold only its own copies.
 		return nil
 	}
 	st, _ = p.txn.Preview(st)
 	spec := restored[0].GetSpec()
 	for _, id := range record.NetworksOf(spec) {
-		if err := successors.InheritRules(st, p.txn, id, !p.isCopy() || p.savedNetwork(id) == nil); err != nil {
+		if err := successors.InheritRules(ctx, p.write(st, p.txn), id, !p.isCopy() || p.savedNetwork(id) == nil); err != nil {
 			return err
 		}
 		p.noteStaleRules(st, id, successors)
@@ -166,7 +173,7 @@ func (p *plan) firewall(st *catalog.State, restored []*argonv1.Machine, successo
 			p.notef("network %s is not isolated, unlike the network in the backup", n.GetMeta().GetName())
 		}
 		for _, saved := range p.savedRules(from) {
-			if err := p.ensureDenied(st, saved, n, restored, successors); err != nil {
+			if err := p.ensureDenied(ctx, st, saved, n, restored, successors); err != nil {
 				return resource.PrefixError("restore firewall rule "+saved.GetMeta().GetName(), err)
 			}
 		}
@@ -176,11 +183,11 @@ func (p *plan) firewall(st *catalog.State, restored []*argonv1.Machine, successo
 
 // noteStaleRules reports the rules that name a removed machine which the backup does not know. An earlier
 // restore of the same workload may have created that machine.
-func (p *plan) noteStaleRules(st *catalog.State, networkID string, successors networks.Successors) {
+func (p *plan) noteStaleRules(st *catalog.State, networkID string, successors firewall.Successors) {
 	known := p.savedNames()
 	stale := func(peer *argonv1.FirewallPeer) bool {
 		id := peer.GetMachineId()
-		return networks.IsAbsent(st, peer, networkID) && known[id] == "" && successors[id] == ""
+		return firewall.IsAbsent(st, peer, networkID) && known[id] == "" && successors[id] == ""
 	}
 	for rule := range st.RulesFor(networkID) {
 		if p.old.Meta == nil && st.Owns(rule) && slices.ContainsFunc(record.Peers(rule.GetSpec()), stale) {
@@ -191,7 +198,7 @@ func (p *plan) noteStaleRules(st *catalog.State, networkID string, successors ne
 
 // matchedBy returns the restored machines whose originals matched one side of a saved rule for network n.
 func matchedBy(
-	side []*argonv1.FirewallPeer, n *argonv1.Network, restored []*argonv1.Machine, successors networks.Successors,
+	side []*argonv1.FirewallPeer, n *catalogv1.Network, restored []*argonv1.Machine, successors firewall.Successors,
 ) []*argonv1.Machine {
 	var selected []string
 	for _, peer := range side {
@@ -204,15 +211,15 @@ func matchedBy(
 
 // ensureDenied recreates a saved deny rule in network n, for only the machines that lack an equivalent.
 func (p *plan) ensureDenied(
-	st *catalog.State, saved *argonv1.FirewallRule, n *argonv1.Network,
-	restored []*argonv1.Machine, successors networks.Successors,
+	ctx context.Context, st *catalog.State, saved *catalogv1.FirewallRule, n *catalogv1.Network,
+	restored []*argonv1.Machine, successors firewall.Successors,
 ) error {
 	if !record.Denies(saved.GetSpec()) {
 		return nil
 	}
 	spec := p.translateRule(st, saved, n)
 	for _, peer := range record.Peers(spec) {
-		if id := successors[peer.GetMachineId()]; id != "" && networks.IsAbsent(st, peer, spec.GetNetworkId()) {
+		if id := successors[peer.GetMachineId()]; id != "" && firewall.IsAbsent(st, peer, spec.GetNetworkId()) {
 			peer.Kind = record.MachinePeer(id).GetKind()
 		}
 	}
@@ -220,21 +227,21 @@ func (p *plan) ensureDenied(
 	from := p.savedNetwork(saved.GetSpec().GetNetworkId())
 	if len(others) > 0 {
 		peers := matchedBy(others, from, restored, successors)
-		if err := p.denyAsPeers(st, saved, proto.CloneOf(spec), peers); err != nil {
+		if err := p.denyAsPeers(ctx, st, saved, proto.CloneOf(spec), peers); err != nil {
 			return err
 		}
 	}
-	return p.denyAsTargets(st, saved, spec, matchedBy(targets, from, restored, successors))
+	return p.denyAsTargets(ctx, st, saved, spec, matchedBy(targets, from, restored, successors))
 }
 
 // denyAsPeers recreates a rule that denied other machines the traffic to or from the given machines.
 func (p *plan) denyAsPeers(
-	st *catalog.State, saved *argonv1.FirewallRule, spec *argonv1.FirewallRuleSpec, machines []*argonv1.Machine,
+	ctx context.Context, st *catalog.State, saved *catalogv1.FirewallRule, spec *argonv1.FirewallRuleSpec, machines []*argonv1.Machine,
 ) error {
 	st, _ = p.txn.Preview(st)
 	name, limit := saved.GetMeta().GetName(), uint32(math.MaxUint32)
 	targets, _ := record.Sides(spec)
-	present := func(peer *argonv1.FirewallPeer) bool { return !networks.IsAbsent(st, peer, spec.GetNetworkId()) }
+	present := func(peer *argonv1.FirewallPeer) bool { return !firewall.IsAbsent(st, peer, spec.GetNetworkId()) }
 	if len(targets) > 0 && !slices.ContainsFunc(targets, present) {
 		return nil
 	}
@@ -258,11 +265,11 @@ func (p *plan) denyAsPeers(
 		exposed = append(exposed, record.MachinePeer(m.GetMeta().GetId()))
 	}
 	setSides(spec, targets, exposed)
-	return p.recreateRule(st, name, spec, limit)
+	return p.recreateRule(ctx, st, name, spec, limit)
 }
 
 // isVersionOf reports whether a rule is the saved rule, or has a name that restoreRule gives to that rule.
-func isVersionOf(rule, saved *argonv1.FirewallRule) bool {
+func isVersionOf(rule, saved *catalogv1.FirewallRule) bool {
 	name := saved.GetMeta().GetName()
 	names := []string{name, record.WithSuffix(name, shortHash(rule.GetSpec().GetNetworkId()))}
 	return rule.GetMeta().GetId() == saved.GetMeta().GetId() || slices.Contains(names, rule.GetMeta().GetName())
@@ -270,7 +277,7 @@ func isVersionOf(rule, saved *argonv1.FirewallRule) bool {
 
 // denyAsTargets recreates a rule that applied to the given machines.
 func (p *plan) denyAsTargets(
-	st *catalog.State, saved *argonv1.FirewallRule, spec *argonv1.FirewallRuleSpec, machines []*argonv1.Machine,
+	ctx context.Context, st *catalog.State, saved *catalogv1.FirewallRule, spec *argonv1.FirewallRuleSpec, machines []*argonv1.Machine,
 ) error {
 	st, _ = p.txn.Preview(st)
 	limit := uint32(math.MaxUint32)
@@ -285,11 +292,11 @@ func (p *plan) denyAsTargets(
 	}
 	_, others := record.Sides(spec)
 	setSides(spec, exposed, others)
-	return p.recreateRule(st, saved.GetMeta().GetName(), spec, limit)
+	return p.recreateRule(ctx, st, saved.GetMeta().GetName(), spec, limit)
 }
 
 // recreateRule creates a deny rule with a priority below limit.
-func (p *plan) recreateRule(st *catalog.State, name string, spec *argonv1.FirewallRuleSpec, limit uint32) error {
+func (p *plan) recreateRule(ctx context.Context, st *catalog.State, name string, spec *argonv1.FirewallRuleSpec, limit uint32) error {
 	n := st.Networks.Get(spec.GetNetworkId())
 	if !st.Owns(n) {
 		p.notef("firewall rule %s does not apply in the shared network %s", name, n.GetMeta().GetName())
@@ -303,13 +310,13 @@ func (p *plan) recreateRule(st *catalog.State, name string, spec *argonv1.Firewa
 		name = record.WithSuffix(name, shortHash(p.id, p.workloadID, fmt.Sprint(spec.GetPriority())))
 	}
 	p.notef("firewall rule %s is recreated for this workload only, without the allow rules that preceded it", name)
-	return networks.PlanRestoredRule(st, p.txn, name, spec)
+	return createRule(ctx, p.write(st, p.txn), &argonv1.Meta{Name: name}, spec)
 }
 
 // evaluate reports whether the current rules deny a machine the traffic of a saved rule, whose translated
 // spec is want. It also returns the priority of the first allow rule that applies to the machine.
 func (p *plan) evaluate(
-	st *catalog.State, saved *argonv1.FirewallRule, want *argonv1.FirewallRuleSpec, m *argonv1.Machine,
+	st *catalog.State, saved *catalogv1.FirewallRule, want *argonv1.FirewallRuleSpec, m *argonv1.Machine,
 ) (denied bool, firstAllow uint32) {
 	firstDeny, firstAllow := uint32(math.MaxUint32), uint32(math.MaxUint32)
 	for rule := range st.RulesFor(want.GetNetworkId()) {
@@ -320,9 +327,9 @@ func (p *plan) evaluate(
 			firstAllow = min(firstAllow, s.GetPriority())
 		case rule.GetMeta().GetId() == saved.GetMeta().GetId(),
 			sameName && p.createdDuringJob(rule) && s.GetPriority() == want.GetPriority(),
-			sameName && networks.CoversTraffic(s, want):
+			sameName && firewall.CoversTraffic(s, want):
 			denied = true // This is the saved rule, so the allow rules before it are its exceptions.
-		case networks.CoversTraffic(s, want):
+		case firewall.CoversTraffic(s, want):
 			firstDeny = min(firstDeny, s.GetPriority())
 		}
 	}

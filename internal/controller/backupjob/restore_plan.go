@@ -2,6 +2,7 @@ package backupjob
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -17,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
+	"github.com/argon-cluster/argon/internal/resource/firewall"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/reference"
@@ -64,7 +66,7 @@ func (p *plan) replacesOriginal() bool {
 	return p.old.Meta != nil && p.old.Meta.GetId() == cmp.Or(saved.GetId(), p.backup.GetSubjectId())
 }
 
-func (p *plan) build(st *catalog.State) (err error) {
+func (p *plan) build(ctx context.Context, st *catalog.State) (err error) {
 	if p.old, err = p.replaced(st); err != nil {
 		return err
 	}
@@ -82,9 +84,9 @@ func (p *plan) build(st *catalog.State) (err error) {
 	case catalog.KindVolume:
 		return nil
 	case catalog.KindMachine:
-		return p.machine(st)
+		return p.machine(ctx, st)
 	}
-	return p.app(st)
+	return p.app(ctx, st)
 }
 
 // copyLabels gives a restored record its labels. The labels of a replaced record take precedence, because
@@ -242,7 +244,7 @@ func (p *plan) meta(saved *argonv1.Meta) (*argonv1.Meta, error) {
 	return meta, p.copyLabels(meta, saved, p.old.Meta)
 }
 
-func (p *plan) machine(st *catalog.State) (err error) {
+func (p *plan) machine(ctx context.Context, st *catalog.State) (err error) {
 	saved := p.definition.GetMachine()
 	m := cmp.Or(proto.CloneOf(p.old.Machine), &argonv1.Machine{Kind: record.KindVM, Assignment: &argonv1.Assignment{}, Status: &argonv1.MachineStatus{}})
 	if m.Meta, err = p.meta(saved.GetMeta()); err != nil {
@@ -280,10 +282,10 @@ func (p *plan) machine(st *catalog.State) (err error) {
 	if err != nil {
 		return err
 	}
-	successors := networks.Successors{saved.GetMeta().GetId(): p.workloadID}
+	successors := firewall.Successors{saved.GetMeta().GetId(): p.workloadID}
 	successors.AddAddresses(saved, p.workloadID)
 	successors.AddAddresses(p.old.Machine, p.workloadID)
-	return p.firewall(st, []*argonv1.Machine{m}, successors)
+	return p.firewall(ctx, st, []*argonv1.Machine{m}, successors)
 }
 
 // machineWithMemory restores a machine as if it had been suspended.
@@ -311,7 +313,7 @@ func (p *plan) machineWithMemory(st *catalog.State, m *argonv1.Machine) error {
 	return nil
 }
 
-func (p *plan) app(st *catalog.State) (err error) {
+func (p *plan) app(ctx context.Context, st *catalog.State) (err error) {
 	saved := p.definition.GetApp()
 	app := &argonv1.App{Spec: proto.CloneOf(saved.GetSpec()), Desired: desiredStopped, Restricted: saved.GetRestricted()}
 	app.RequiredGrants = saved.GetRequiredGrants()
@@ -355,7 +357,7 @@ func (p *plan) app(st *catalog.State) (err error) {
 	}
 	p.startAwaitedJobs(st, app)
 	instances, successors := p.instances(st, app)
-	return p.firewall(st, instances, successors)
+	return p.firewall(ctx, st, instances, successors)
 }
 
 // keepRollbackTarget continues the update that was incomplete in the backup, so that a new app can be rolled back.

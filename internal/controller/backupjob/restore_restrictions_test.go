@@ -13,7 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
-	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/firewall"
 )
 
 func appWith(t *testing.T, spec string) *argonv1.App {
@@ -91,7 +91,7 @@ func TestRestoredAppSucceedsItsDeletedInstances(t *testing.T) {
 	if _, successors := p.instances(st, app); successors[deleted] != record.PendingInstance("new", "web-1") {
 		t.Errorf("got the successors %v, want one for %s", successors, deleted)
 	}
-	if !networks.IsAbsent(st, record.MachinePeer(deleted), "n") {
+	if !firewall.IsAbsent(st, record.MachinePeer(deleted), "n") {
 		t.Error("the instance of a removed app is not absent, so a successor would not inherit its allow rules")
 	}
 }

@@ -3,6 +3,7 @@ package backupjob
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -174,7 +175,7 @@ func TestRestoreMountsOnlyTheOriginalShare(t *testing.T) {
 }
 
 func TestRuleByAddressFollowsEveryInstance(t *testing.T) {
-	st, n := catalog.NewState(), &argonv1.Network{}
+	st, n := catalog.NewState(), &catalogv1.Network{}
 	if err := prototext.Unmarshal([]byte(`spec {overlay {subnets: "10.1.0.0/24"}}`), n); err != nil {
 		t.Fatal(err)
 	}
@@ -242,13 +243,20 @@ func TestGroupIsNotRestoredBeforeItsProject(t *testing.T) {
 	}
 }
 
-func TestPolicyIsRestoredWithoutRemovedProjects(t *testing.T) {
+func TestPolicyIsRestoredWithRemovedProjects(t *testing.T) {
 	r := &restorer{restoreJob: &restoreJob{job: jobWith(t, &argonv1.BackupTarget{Meta: &argonv1.Meta{Name: "nas"}})}}
 	for name, projects := range map[string][]string{"some": {"gone", "default"}, "none": {"gone"}} {
 		spec := &argonv1.BackupPolicySpec{Target: "nas", Schedule: "@daily", Projects: projects}
 		saved := &catalogv1.BackupPolicy{Meta: &argonv1.Meta{Name: name}, Spec: spec}
-		if err := r.restorePolicy(t.Context(), catalog.NewState(), saved); (err == nil) != (name == "some") {
-			t.Errorf("projects %v: got %v", projects, err)
+		if err := r.restorePolicy(t.Context(), catalog.NewState(), saved); err != nil {
+			t.Fatal(err)
+		}
+		st, err := r.CurrentState(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := catalog.Named(&st.BackupPolicies, name).GetSpec().GetProjects(); !slices.Equal(got, projects) {
+			t.Errorf("got projects %v, want %v", got, projects) // An empty list would select all projects.
 		}
 	}
 }

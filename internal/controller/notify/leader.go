@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
@@ -87,7 +88,7 @@ func (l Leader) pass(ctx context.Context, deliveries map[string]*delivery) {
 }
 
 // deliver sends all changes that are due in one message.
-func (l Leader) deliver(ctx context.Context, st *catalog.State, n *argonv1.Notifier, d *delivery, current problems) {
+func (l Leader) deliver(ctx context.Context, st *catalog.State, n *catalogv1.Notifier, d *delivery, current problems) {
 	now := l.Env.Now()
 	if change := n.GetMeta().GetLastChange(); !proto.Equal(change, d.change) {
 		d.change, d.failures, d.retryAt = change, 0, time.Time{}
@@ -108,11 +109,11 @@ func (l Leader) deliver(ctx context.Context, st *catalog.State, n *argonv1.Notif
 	}
 }
 
-func (l Leader) save(ctx context.Context, n *argonv1.Notifier, d *delivery) {
+func (l Leader) save(ctx context.Context, n *catalogv1.Notifier, d *delivery) {
 	// Finish the write even if this server steps down, or the next leader would repeat the message.
 	ctx, cancel := l.Env.Store.WithTimeout(context.WithoutCancel(ctx))
 	defer cancel()
-	_, err := l.Env.Store.Notifiers.Update(ctx, n.GetMeta().GetId(), func(n *argonv1.Notifier) error {
+	_, err := l.Env.Store.Notifiers.Update(ctx, n.GetMeta().GetId(), func(n *catalogv1.Notifier) error {
 		n.OpenIncidents, n.LastSent, n.Problem = d.open, d.lastSent, d.problem
 		return nil
 	})

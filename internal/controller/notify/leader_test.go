@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
@@ -51,7 +52,7 @@ func TestOneMessagePerIncident(t *testing.T) {
 	defer hook.Close()
 	env, now, deliveries := newEnv(t), time.Now(), map[string]*delivery{}
 	env.Now = func() time.Time { return now }
-	must(t, env.Store.Notifiers.Create(t.Context(), &argonv1.Notifier{Meta: &argonv1.Meta{Id: "N", Name: "n"}, Spec: &argonv1.NotifierSpec{WebhookUrl: hook.URL}}))
+	must(t, env.Store.Notifiers.Create(t.Context(), &catalogv1.Notifier{Meta: &argonv1.Meta{Id: "N", Name: "n"}, Spec: &argonv1.NotifierSpec{WebhookUrl: hook.URL}}))
 	pass := func(want string, texts ...string) (problem string) {
 		t.Helper()
 		warnings := func(context.Context, *resource.Env) []apiview.Warning {

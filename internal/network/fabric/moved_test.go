@@ -9,6 +9,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -20,7 +21,7 @@ import (
 // machines, 20 per server.
 func largeNetworkState(machines int) *catalog.State {
 	st := catalog.NewState()
-	st.Networks.Put("shop", &argonv1.Network{Meta: &argonv1.Meta{Id: "shop", Name: "shop"}, Vni: 1, Spec: &argonv1.NetworkSpec{
+	st.Networks.Put("shop", &catalogv1.Network{Meta: &argonv1.Meta{Id: "shop", Name: "shop"}, Vni: 1, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.0.0.0/8"}}},
 	}})
 	address := func(first byte, i int) string {

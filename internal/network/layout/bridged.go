@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"regexp"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -19,7 +19,7 @@ func IsNICBridge(name string) bool { return nicBridges.MatchString(name) }
 
 // lanDevice returns the host device that connects machines to a bridged network, or "" for an
 // overlay.
-func lanDevice(n *argonv1.Network) string {
+func lanDevice(n *catalogv1.Network) string {
 	if lan := n.GetSpec().GetBridged(); !lan.GetNic() {
 		return lan.GetBridge()
 	}

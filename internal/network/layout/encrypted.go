@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -125,7 +126,7 @@ func tunnelEndpoint(st *catalog.State, networkID, fromID, toID string) netip.Add
 
 // peers returns the other servers that have machines in an encrypted network, or are about to
 // receive one. A server without a WireGuard public key is omitted, so nothing is sent to it.
-func peers(st *catalog.State, serverID string, n *argonv1.Network) []Peer {
+func peers(st *catalog.State, serverID string, n *catalogv1.Network) []Peer {
 	if !n.GetSpec().GetOverlay().GetEncrypted() {
 		return nil
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -27,7 +28,7 @@ func TestEncrypted(t *testing.T) {
 		if id == "secret" {
 			overlay.Encrypted = &yes
 		}
-		st.Networks.Put(id, &argonv1.Network{Meta: &argonv1.Meta{Id: id}, Vni: uint32(i + 1), Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: overlay}}})
+		st.Networks.Put(id, &catalogv1.Network{Meta: &argonv1.Meta{Id: id}, Vni: uint32(i + 1), Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: overlay}}})
 	}
 	for i, m := range []struct{ on, to, network string }{
 		{"a", "", "secret"}, {"b", "", "secret"}, {"b", "c", "secret"}, {"new", "", "secret"}, {"", "", "secret"}, {"a", "", "plain"}, {"d", "", "plain"},

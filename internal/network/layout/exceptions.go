@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -39,7 +40,7 @@ func exceptions(nic *argonv1.NetworkInterface) *Exceptions {
 }
 
 // learns returns the value of Network.Learning.
-func learns(st *catalog.State, n *argonv1.Network) bool {
+func learns(st *catalog.State, n *catalogv1.Network) bool {
 	for range st.MachinesWithExtraAddresses(n.GetMeta().GetId()) {
 		return n.GetSpec().GetBridged() == nil
 	}

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -47,13 +48,13 @@ func rules(st *catalog.State, serverID, networkID string) (list []Rule) {
 	return list
 }
 
-func sortedRules(st *catalog.State, networkID string) []*argonv1.FirewallRule {
-	return slices.SortedFunc(st.RulesFor(networkID), func(a, b *argonv1.FirewallRule) int {
+func sortedRules(st *catalog.State, networkID string) []*catalogv1.FirewallRule {
+	return slices.SortedFunc(st.RulesFor(networkID), func(a, b *catalogv1.FirewallRule) int {
 		return cmp.Or(cmp.Compare(a.GetSpec().GetPriority(), b.GetSpec().GetPriority()), cmp.Compare(a.GetMeta().GetId(), b.GetMeta().GetId()))
 	})
 }
 
-func rule(st *catalog.State, serverID string, r *argonv1.FirewallRule) Rule {
+func rule(st *catalog.State, serverID string, r *catalogv1.FirewallRule) Rule {
 	s := r.GetSpec()
 	_, others := record.Sides(s)
 	is := Rule{

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -14,7 +15,7 @@ import (
 func TestFloatingIPs(t *testing.T) {
 	st := catalog.NewState()
 	network := func(id string, number uint32, spec *argonv1.NetworkSpec) {
-		st.Networks.Put(id, &argonv1.Network{Meta: &argonv1.Meta{Id: id, Name: id}, Vni: number, Spec: spec})
+		st.Networks.Put(id, &catalogv1.Network{Meta: &argonv1.Meta{Id: id, Name: id}, Vni: number, Spec: spec})
 	}
 	overlay := func(subnet string, isolated bool) *argonv1.NetworkSpec {
 		return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{subnet}, Isolated: isolated}}}
@@ -33,7 +34,7 @@ func TestFloatingIPs(t *testing.T) {
 		st.Machines.Put(id, m)
 	}
 	address := func(id, ip, to string, ports ...*argonv1.FloatingIPPort) {
-		st.FloatingIPs.Put(id, &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.FloatingIPSpec{
+		st.FloatingIPs.Put(id, &catalogv1.FloatingIP{Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.FloatingIPSpec{
 			NetworkId: "office", Ips: []string{ip}, To: &argonv1.FloatingIPTarget{MachineId: to, Ports: ports},
 		}})
 	}
@@ -50,8 +51,8 @@ func TestFloatingIPs(t *testing.T) {
 	address("nowhere", "192.0.2.53", "gone")
 	// Only another server's pending release withholds an address.
 	address("early", "192.0.2.55", "far")
-	st.FloatingIPs.Get("early").PendingReleases = []*argonv1.FloatingIPRelease{{ServerId: "c"}, {ServerId: "a"}}
-	st.FloatingIPs.Get("there").PendingReleases = []*argonv1.FloatingIPRelease{{ServerId: "c"}}
+	st.FloatingIPs.Get("early").PendingReleases = []*catalogv1.FloatingIPRelease{{ServerId: "c"}, {ServerId: "a"}}
+	st.FloatingIPs.Get("there").PendingReleases = []*catalogv1.FloatingIPRelease{{ServerId: "c"}}
 	for server, want := range map[string]string{
 		"a": "[192.0.2.50 by br0 to 10.1.0.3 [] leaves by its way 192.0.2.51 by br0 to 10.1.0.2 [{false 443} {true 53}] leaves by ]",
 		"b": "[192.0.2.50 by br0 to 10.1.0.3 [] comes]",
@@ -83,9 +84,9 @@ func TestFloatingIPs(t *testing.T) {
 func TestRouters(t *testing.T) {
 	st := catalog.NewState()
 	for bridge, peer := range map[string]*argonv1.BgpPeer{"br0": {Address: "192.0.2.1", As: 64513, OwnAs: 64512, Password: "secret"}, "br1": nil, "br2": {Address: "198.51.100.1", As: 1, OwnAs: 1}} {
-		st.Networks.Put(bridge, &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: bridge, BgpPeer: peer}}}})
+		st.Networks.Put(bridge, &catalogv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: bridge, BgpPeer: peer}}}})
 	}
-	st.Networks.Put("shop", &argonv1.Network{})
+	st.Networks.Put("shop", &catalogv1.Network{})
 	st.Servers.Put("a", &argonv1.Server{Bridges: []string{"br0", "br1"}, Roles: record.AllRoles()})
 	if got := fmt.Sprint(Routers(st, "a"), Routers(st, "b")); got != "[{192.0.2.1 64513 64512 secret 0}] []" {
 		t.Error(got)

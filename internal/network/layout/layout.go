@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -184,7 +185,7 @@ func Of(st *catalog.State, serverID string) []Network {
 }
 
 // joined returns the networks that a server takes part in.
-func joined(st *catalog.State, serverID string) (list []*argonv1.Network) {
+func joined(st *catalog.State, serverID string) (list []*catalogv1.Network) {
 	seen := map[string]bool{"": true}
 	for m := range st.MachinesOn(serverID) {
 		for _, i := range m.GetSpec().GetNetworks() {
@@ -194,7 +195,7 @@ func joined(st *catalog.State, serverID string) (list []*argonv1.Network) {
 			}
 		}
 	}
-	slices.SortFunc(list, func(a, b *argonv1.Network) int { return cmp.Compare(a.GetVni(), b.GetVni()) })
+	slices.SortFunc(list, func(a, b *catalogv1.Network) int { return cmp.Compare(a.GetVni(), b.GetVni()) })
 	return list
 }
 
@@ -225,7 +226,7 @@ func otherServers(st *catalog.State, serverID string) (list []netip.Addr) {
 	return slices.Compact(list)
 }
 
-func network(st *catalog.State, serverID string, n *argonv1.Network) Network {
+func network(st *catalog.State, serverID string, n *catalogv1.Network) Network {
 	o := n.GetSpec().GetOverlay()
 	is := Network{
 		ID: n.GetMeta().GetId(), Name: n.GetMeta().GetName(), Number: n.GetVni(), LAN: lanDevice(n), VLAN: n.GetSpec().GetBridged().GetVlan(), Subnets: record.Subnets(n),

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -19,7 +20,7 @@ func TestOf(t *testing.T) {
 		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles(), Address: fmt.Sprintf("192.0.2.%d", i+1)})
 	}
 	for i, id := range []string{"shop", "lab", "far"} {
-		st.Networks.Put(id, &argonv1.Network{Meta: &argonv1.Meta{Id: id, Name: id}, Vni: uint32(i + 1), Spec: &argonv1.NetworkSpec{
+		st.Networks.Put(id, &catalogv1.Network{Meta: &argonv1.Meta{Id: id, Name: id}, Vni: uint32(i + 1), Spec: &argonv1.NetworkSpec{
 			Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{fmt.Sprintf("10.%d.0.0/16", i)}, Isolated: id == "lab"}},
 		}})
 	}
@@ -58,7 +59,7 @@ func TestOf(t *testing.T) {
 	if text := strings.Join(got, " "); text != want {
 		t.Errorf("got\n%s\nwant\n%s", text, want)
 	}
-	st.Networks.Put("office", &argonv1.Network{Meta: &argonv1.Meta{Id: "office"}, Vni: 4, Spec: &argonv1.NetworkSpec{
+	st.Networks.Put("office", &catalogv1.Network{Meta: &argonv1.Meta{Id: "office"}, Vni: 4, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}},
 	}})
 	machine("7", "office", "d", "")

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -125,20 +126,20 @@ func testState() *catalog.State {
 		})
 	}
 	for i, id := range []string{"shop", "lab"} {
-		st.Networks.Put(id, &argonv1.Network{Meta: &argonv1.Meta{Id: id}, Vni: uint32(i + 1), Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{
+		st.Networks.Put(id, &catalogv1.Network{Meta: &argonv1.Meta{Id: id}, Vni: uint32(i + 1), Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{
 			Overlay: &argonv1.Overlay{Subnets: []string{fmt.Sprintf("10.%d.0.0/16", i)}, Encrypted: &yes},
 		}}})
 		rule := &argonv1.FirewallRuleSpec{
 			NetworkId: id, From: []*argonv1.FirewallPeer{{Kind: &argonv1.FirewallPeer_Label{Label: "role=app"}}},
 			To: []*argonv1.FirewallPeer{{Kind: &argonv1.FirewallPeer_MachineId{MachineId: "m1"}}},
 		}
-		st.Firewall.Put(id, &argonv1.FirewallRule{Meta: &argonv1.Meta{Id: id}, Spec: rule})
+		st.Firewall.Put(id, &catalogv1.FirewallRule{Meta: &argonv1.Meta{Id: id}, Spec: rule})
 		out := proto.CloneOf(rule)
 		out.Egress = true
-		st.Firewall.Put(id+"-out", &argonv1.FirewallRule{Meta: &argonv1.Meta{Id: id + "-out"}, Spec: out})
+		st.Firewall.Put(id+"-out", &catalogv1.FirewallRule{Meta: &argonv1.Meta{Id: id + "-out"}, Spec: out})
 	}
-	st.Networks.Put("office", &argonv1.Network{Meta: &argonv1.Meta{Id: "office"}, Vni: 3, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}})
-	st.FloatingIPs.Put("site", &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: "site"}, Spec: &argonv1.FloatingIPSpec{
+	st.Networks.Put("office", &catalogv1.Network{Meta: &argonv1.Meta{Id: "office"}, Vni: 3, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}})
+	st.FloatingIPs.Put("site", &catalogv1.FloatingIP{Meta: &argonv1.Meta{Id: "site"}, Spec: &argonv1.FloatingIPSpec{
 		NetworkId: "office", Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{MachineId: "m2"},
 	}})
 	return st

@@ -3,7 +3,7 @@ package layout
 import (
 	"net/netip"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -33,7 +33,7 @@ func Routers(st *catalog.State, serverID string) (list []Router) {
 	return list
 }
 
-func routerOf(n *argonv1.Network) Router {
+func routerOf(n *catalogv1.Network) Router {
 	peer := n.GetSpec().GetBridged().GetBgpPeer()
 	ip, _ := netip.ParseAddr(peer.GetAddress()) // validated when the network was created
 	return Router{IP: ip, AS: peer.GetAs(), LocalAS: peer.GetOwnAs(), Password: peer.GetPassword(), Hops: uint8(peer.GetHops())}

@@ -1,8 +1,6 @@
 package access
 
 import (
-	"context"
-
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
@@ -17,7 +15,7 @@ func GroupKind() standard.Kind {
 
 func validateGroup(g *catalogv1.Group) error { return checkBindings(g.GetSpec().GetRoles()...) }
 
-func showGroup(_ context.Context, st *catalog.State, g *catalogv1.Group, out *argonv1.Group) bool {
+func showGroup(st *catalog.State, _ authz.Rights, g *catalogv1.Group, out *argonv1.Group) bool {
 	out.Status = &argonv1.GroupStatus{}
 	for u := range catalog.NamedFrom(&st.Users, "") {
 		if authz.IsMember(st, u, g) {

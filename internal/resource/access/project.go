@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
@@ -34,9 +35,8 @@ func (s Service) CreateProject(ctx context.Context, req *argonv1.CreateProjectRe
 		return nil, err
 	}
 	res := &argonv1.CreateProjectResponse{Project: projectView(st, resource.RightsOf(ctx, st), st.ProjectByKey(name))}
-	if record.HasCapability(resource.OldestServer(st), record.CapNetworks) {
-		networks := networks.Service{Env: s.Env}
-		if _, err := networks.CreateNetwork(resource.WithProject(ctx, name), &argonv1.CreateNetworkRequest{Name: record.DefaultNetwork}); err != nil {
+	if record.HasCapability(st.Servers.Get(s.Env.ServerID), record.CapNetworks) {
+		if err := standard.Create(resource.WithProject(ctx, name), s.Env, networks.Kind(), networks.Default(nil)); err != nil {
 			res.Warnings = append(res.Warnings, fmt.Sprintf("project %s has no default network: %v", name, err))
 		}
 	}
@@ -162,7 +162,7 @@ func (s Service) RemoveProject(ctx context.Context, req *argonv1.RemoveProjectRe
 			network := catalog.Named(&st.Networks, record.DefaultNetwork)
 			if removed = network == nil; removed {
 				deleteTasks(st, txn.Delete(p), name)
-				return standard.Write{Env: s.Env, State: st, Txn: txn}.ReleaseReferences(ctx, catalog.KindProject, name)
+				return standard.Write{Env: s.Env, State: st, Txn: txn}.ReleaseReferences(ctx, catalog.KindProject, p.GetMeta())
 			}
 			txn.Delete(network)
 			return nil
@@ -182,7 +182,7 @@ func contents(st *catalog.State) []string {
 		namesOf("share", &st.Apps, func(app *argonv1.App) bool { return !record.IsShare(app) }),
 		namesOf("volume", &st.Volumes, nil), namesOf("checkpoint", &st.Checkpoints, nil), namesOf("image", &st.Images, nil),
 		namesOf("secret", &st.Secrets, nil), namesOf("floating IP", &st.FloatingIPs, nil), namesOf("firewall rule", &st.Firewall, nil),
-		namesOf("network", &st.Networks, func(n *argonv1.Network) bool { return n.GetMeta().GetName() == record.DefaultNetwork }),
+		namesOf("network", &st.Networks, func(n *catalogv1.Network) bool { return n.GetMeta().GetName() == record.DefaultNetwork }),
 	)
 }
 

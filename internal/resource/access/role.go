@@ -111,7 +111,7 @@ func (s Service) RevokeRole(ctx context.Context, req *argonv1.RevokeRoleRequest)
 func (s Service) changeRoles(ctx context.Context, req RoleRequest, change func([]*argonv1.RoleBinding) ([]*argonv1.RoleBinding, error)) error {
 	_, err := s.update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		if !administers(resource.RightsOf(ctx, st), req.GetBinding()) {
-			return resource.Errorf(resource.ReasonNotAllowed, "changing who is %s requires the admin role there", authz.Describe(req.GetBinding()))
+			return resource.Errorf(resource.ReasonNotAllowed, "granting or revoking the role %s requires the admin role there", authz.Describe(req.GetBinding()))
 		}
 		sub, err := findSubject(st, req)
 		if err := cmp.Or(err, checkBindings(req.GetBinding())); err != nil {

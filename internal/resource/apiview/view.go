@@ -65,7 +65,7 @@ func Machine(st *catalog.State, m *argonv1.Machine) *argonv1.MachineView {
 		proto.Merge(m, &argonv1.Machine{Status: &argonv1.MachineStatus{Reason: reason}})
 	}
 	if m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED && !record.ToRun(m) && !record.Stopped(m) {
-		// A client that waits for "stopped" must not go on before the machine has released its server.
+		// A client that waits for "stopped" must not continue before the machine has released its server.
 		m = proto.CloneOf(m)
 		m.Status.State = argonv1.MachineState_MACHINE_STATE_STOPPING
 	}

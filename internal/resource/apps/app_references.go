@@ -17,7 +17,7 @@ import (
 // invalidate the app's spec.
 func guardReferences(st *catalog.State, app *argonv1.App, txn *catalog.Txn) {
 	if !proto.Equal(app.GetSpec(), st.Apps.Get(app.GetMeta().GetId()).GetSpec()) {
-		resource.GuardAppSpecs(st, txn)
+		txn.Serialize(st.Revision) // Nothing claims the ports and the addresses of an app.
 	}
 	holdGroupOwner(st, app, txn)
 	guardImage(st, app, txn)

@@ -29,7 +29,7 @@ func KeepPortsIfTaken(st *catalog.State, app *argonv1.App) bool {
 }
 
 // PlanAutomaticRollback validates and admits the app record that results from an automatic rollback. It
-// returns the records to write in one transaction: app, and the records that must not change meanwhile.
+// returns the records to write in one serialized transaction: app, and the records that must not change meanwhile.
 // It performs no I/O, but may modify app.
 func PlanAutomaticRollback(st *catalog.State, app *argonv1.App) (records []proto.Message, err error) {
 	st = st.InProjectOf(app)

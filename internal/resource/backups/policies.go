@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -67,7 +68,7 @@ func planPolicy(_ context.Context, w standard.Write, old, p *catalogv1.BackupPol
 	return checkWritable(target)
 }
 
-func showPolicy(_ context.Context, st *catalog.State, p *catalogv1.BackupPolicy, out *argonv1.BackupPolicy) bool {
+func showPolicy(st *catalog.State, _ authz.Rights, p *catalogv1.BackupPolicy, out *argonv1.BackupPolicy) bool {
 	out.Status = &argonv1.BackupPolicyStatus{}
 	if next := backupplan.NextRun(p); !next.IsZero() {
 		out.Status.NextRun = timestamppb.New(next)

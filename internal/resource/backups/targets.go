@@ -283,7 +283,7 @@ func (s Targets) RemoveBackupTarget(ctx context.Context, req *argonv1.RemoveBack
 			return err
 		}
 		w := standard.Write{Env: s.Env, State: st, Txn: txn}
-		if err := w.ReleaseReferences(ctx, catalog.KindBackupTarget, req.GetName()); err != nil {
+		if err := w.ReleaseReferences(ctx, catalog.KindBackupTarget, t.GetMeta()); err != nil {
 			return err
 		}
 		for j := range st.BackupJobs.Values() {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -16,7 +17,7 @@ func TestConsoleSettingsAreValidated(t *testing.T) {
 	const directory = "https://acme.example.com/directory"
 	st := catalog.NewState()
 	st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{ConsoleIp: "192.0.2.100", AcmeDirectory: directory}}
-	st.FloatingIPs.Put("f", &argonv1.FloatingIP{Meta: &argonv1.Meta{Id: "f", Name: "web"}, Spec: &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.7"}}})
+	st.FloatingIPs.Put("f", &catalogv1.FloatingIP{Meta: &argonv1.Meta{Id: "f", Name: "web"}, Spec: &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.7"}}})
 	st.Machines.Put("m", &argonv1.Machine{Meta: &argonv1.Meta{Id: "m", Name: "web"}, Spec: &argonv1.MachineSpec{Ports: []*argonv1.PublishedPort{{ClusterPort: 8080}}}})
 	for i, c := range []struct {
 		err  error

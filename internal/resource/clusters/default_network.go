@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"slices"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // noNetwork is the subnet value that makes Init skip the default network.
@@ -27,12 +27,9 @@ func (s Bootstrap) createDefaultNetwork(ctx context.Context, subnets []string) e
 	if slices.Equal(subnets, []string{noNetwork}) {
 		return nil
 	}
-	req := &argonv1.CreateNetworkRequest{
-		Name: record.DefaultNetwork, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: subnets}}},
-	}
 	env, err := resource.MemberEnv(s.Local)
 	if err == nil {
-		_, err = networks.Service{Env: env}.CreateNetwork(ctx, req)
+		err = standard.Create(ctx, env, networks.Kind(), networks.Default(subnets))
 	}
 	if err != nil {
 		return resource.WithRemedies(fmt.Errorf("the cluster was created, but creating its default network failed: %w", err),

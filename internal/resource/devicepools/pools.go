@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -56,8 +57,8 @@ func plan(_ context.Context, w standard.Write, old, pool *catalogv1.DevicePool) 
 }
 
 // show reveals nothing about servers or other projects to a tenant.
-func show(ctx context.Context, st *catalog.State, pool *catalogv1.DevicePool, out *argonv1.DevicePool) bool {
-	tenant := resource.CallerScope(ctx, st).Tenant
+func show(st *catalog.State, caller authz.Rights, pool *catalogv1.DevicePool, out *argonv1.DevicePool) bool {
+	tenant := caller.Cluster == authz.None
 	if tenant && !slices.Contains(pool.GetSpec().GetProjects(), record.ProjectName(st.Project())) {
 		return false
 	}

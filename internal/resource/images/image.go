@@ -266,7 +266,7 @@ func (s Service) RemoveImage(ctx context.Context, req *argonv1.RemoveImageReques
 		if user := bootImageUser(st, i); user != "" {
 			return resource.Errorf(resource.ReasonInUse, "%s is in use by %s for direct kernel boot", resource.Object{Kind: "image", Name: name}, user)
 		}
-		resource.GuardAppSpecs(st, txn)
+		txn.Serialize(st.Revision) // An app may be starting to use the image.
 		based := lineage.OnImage(st, i.GetMeta().GetId())
 		if res.WaitsFor = resource.NamesOf(based); len(based) == 0 {
 			txn.Delete(proto.CloneOf(i))

@@ -118,7 +118,7 @@ func checkSpec(s subject, r schema.Object) {
 		s.validate(fieldlimit.Check(spec))
 	}
 	for _, ref := range schema.References(r) {
-		s.needs(ref.Kind, ref.Name, ref.OnDelete == argonv1.OnDelete_ON_DELETE_KEEP || !standard.Dangles(s.st, ref))
+		s.needs(ref.Kind, ref.Name, ref.OnDelete == argonv1.OnDelete_ON_DELETE_KEEP || s.st.Target(ref) != nil)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -24,7 +25,7 @@ func consistent() Snapshot {
 		Meta: &argonv1.Meta{Id: "S", Name: "s"}, Acceleration: argonv1.Acceleration_ACCELERATION_KVM,
 	})
 	st.Projects.Put("P", &argonv1.Project{Meta: &argonv1.Meta{Id: "P", Name: "p"}})
-	st.Networks.Put("N", &argonv1.Network{Meta: meta("N")})
+	st.Networks.Put("N", &catalogv1.Network{Meta: meta("N")})
 	replicas := []*argonv1.Replica{{ServerId: "S"}}
 	st.Volumes.Put("V", &argonv1.Volume{Meta: meta("V"), SizeBytes: resource.MiB, Replicas: replicas})
 	nic := &argonv1.NetworkInterface{NetworkId: "N", Mac: "02:00:00:00:00:01", Addresses: []string{"10.0.0.2"}}
@@ -78,7 +79,7 @@ func TestCheck(t *testing.T) {
 		"violation valid: network p/n: .* overlaps": func(st *catalog.State) {
 			overlay := &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.0.0.0/24"}}}
 			st.Networks.Get("N").Spec = &argonv1.NetworkSpec{Kind: overlay}
-			st.Networks.Put("O", &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: overlay}})
+			st.Networks.Put("O", &catalogv1.Network{Spec: &argonv1.NetworkSpec{Kind: overlay}})
 		},
 		"violation reference: .* project gone": func(st *catalog.State) {
 			st.BackupTargets.Put("T", &argonv1.BackupTarget{Spec: &argonv1.BackupTargetSpec{Projects: []string{"gone"}}})

@@ -5,12 +5,14 @@ import (
 	"path"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
+	"github.com/argon-cluster/argon/internal/resource/firewall"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/shares"
@@ -166,28 +168,17 @@ func checkCheckpoint(s subject, c *argonv1.Checkpoint) {
 
 func checkImage(s subject, i *argonv1.Image) { s.pending("removal", i.GetRemoving()) }
 
-func checkNetwork(s subject, n *argonv1.Network) { s.validate(networks.CheckStoredNetwork(s.st, n)) }
+func checkNetwork(s subject, n *catalogv1.Network) { s.validate(networks.CheckStoredNetwork(s.st, n)) }
 
-func checkFirewallRule(s subject, r *argonv1.FirewallRule) {
-	s.validate(networks.CheckStoredRule(s.st, r))
-	s.needs(catalog.KindNetwork, r.GetSpec().GetNetworkId(), s.st.Networks.Has(r.GetSpec().GetNetworkId()))
+func checkFirewallRule(s subject, r *catalogv1.FirewallRule) {
+	s.validate(firewall.CheckInNetwork(s.st, r))
 }
 
-func checkFloatingIP(s subject, a *argonv1.FloatingIP) {
+func checkFloatingIP(s subject, a *catalogv1.FloatingIP) {
 	s.pending("release", a.GetRemoving() || len(a.GetPendingReleases()) > 0)
-	if a.GetRemoving() {
-		return
-	}
-	s.validate(networks.CheckStoredFloatingIP(a))
-	network, target := a.GetSpec().GetNetworkId(), a.GetSpec().GetTo().GetMachineId()
-	s.needs(catalog.KindNetwork, network, tenancy.Network(s.st, network) != nil)
-	s.needs(catalog.KindMachine, target, s.st.Owns(s.st.Machines.Get(target)))
 }
 
 func checkProject(s subject, p *argonv1.Project) {
-	for _, id := range p.GetSpec().GetNetworkIds() {
-		s.needs(catalog.KindNetwork, id, s.st.Networks.Has(id))
-	}
 	if p.GetSpec().GetQuota() == nil {
 		return
 	}

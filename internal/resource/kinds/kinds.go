@@ -5,6 +5,9 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/access"
 	"github.com/argon-cluster/argon/internal/resource/backups"
 	"github.com/argon-cluster/argon/internal/resource/devicepools"
+	"github.com/argon-cluster/argon/internal/resource/firewall"
+	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/notifiers"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
@@ -14,5 +17,9 @@ func All() standard.Kinds {
 		access.GroupKind(),
 		backups.PolicyKind(),
 		devicepools.Kind(),
+		firewall.Kind(),
+		networks.FloatingIPKind(),
+		networks.Kind(),
+		notifiers.Kind(),
 	}
 }

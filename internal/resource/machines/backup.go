@@ -5,8 +5,6 @@ import (
 	"context"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -46,7 +44,7 @@ func PlanRestore(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) e
 		}
 	}
 	GuardShares(st, s, txn)
-	if txn.Touch(proto.CloneOf(resource.OldestServer(st))); old == nil {
+	if txn.Serialize(st.Revision); old == nil {
 		txn.Create(m)
 	} else {
 		txn.PutMachine(m, old)

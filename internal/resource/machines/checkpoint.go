@@ -16,7 +16,9 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
+	"github.com/argon-cluster/argon/internal/resource/firewall"
 	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
@@ -326,7 +328,7 @@ func (s Service) CloneMachine(ctx context.Context, req *argonv1.CloneMachineRequ
 	}
 	var clone *argonv1.Machine
 	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
-		clone, err = planClone(s.Env, st, txn, req)
+		clone, err = planClone(ctx, s.Env, st, txn, req)
 		return err
 	})
 	if err != nil {
@@ -352,7 +354,9 @@ func cloneNotes(req *argonv1.CloneMachineRequest, clone *argonv1.Machine) []stri
 	}
 }
 
-func planClone(env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argonv1.CloneMachineRequest) (*argonv1.Machine, error) {
+func planClone(
+	ctx context.Context, env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argonv1.CloneMachineRequest,
+) (*argonv1.Machine, error) {
 	source, err := virtualMachine(st, req.GetName())
 	if err != nil {
 		return nil, err
@@ -409,7 +413,7 @@ func planClone(env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argo
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
 	}
 	txn.Create(m).Put(proto.CloneOf(c))
-	if err := networks.InheritDenyRules(st, txn, source, m); err != nil {
+	if err := firewall.InheritDenyRules(ctx, standard.Write{Env: env, State: st, Txn: txn}, source, m); err != nil {
 		return nil, err
 	}
 	return m, checkCanResume(st, m)

@@ -144,10 +144,7 @@ func planMachine(env *resource.Env, st *catalog.State, txn *catalog.Txn, req *ar
 		}
 	}
 	if len(req.GetSpec().GetPorts()) > 0 {
-		// Published ports must be unique across machines. Every transaction that publishes ports
-		// therefore writes the oldest server's record, which makes two concurrent transactions
-		// conflict.
-		txn.Put(proto.CloneOf(resource.OldestServer(st)))
+		txn.Serialize(st.Revision) // Published ports must be unique.
 	}
 	txn.Create(m)
 	return m, disk, nil

@@ -166,7 +166,7 @@ func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 	if err := networks.CheckPortsRoutable(st, m); err != nil {
 		return err
 	}
-	txn.Put(proto.CloneOf(resource.OldestServer(st))) // serializes port publishing; see planMachine
+	txn.Serialize(st.Revision) // Published ports must be unique.
 	return nil
 }
 

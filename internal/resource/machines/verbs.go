@@ -12,7 +12,9 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
+	"github.com/argon-cluster/argon/internal/resource/firewall"
 	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
@@ -104,7 +106,7 @@ func (s Service) CopyMachine(ctx context.Context, req *argonv1.CopyMachineReques
 	defer remove()
 	var made *argonv1.Machine
 	err = s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
-		made, err = planCopy(s.Env, st, txn, req, snapshot)
+		made, err = planCopy(ctx, s.Env, st, txn, req, snapshot)
 		return err
 	})
 	if err != nil {
@@ -129,7 +131,9 @@ func (s Service) CopyMachine(ctx context.Context, req *argonv1.CopyMachineReques
 
 // planCopy plans the creation of a copy of a machine. The copy's disks are cloned from a snapshot
 // of the source machine's disks.
-func planCopy(env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argonv1.CopyMachineRequest, snapshot string) (*argonv1.Machine, error) {
+func planCopy(
+	ctx context.Context, env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argonv1.CopyMachineRequest, snapshot string,
+) (*argonv1.Machine, error) {
 	source, err := virtualMachine(st, req.GetName())
 	if err != nil {
 		return nil, err
@@ -176,7 +180,7 @@ func planCopy(env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argon
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
 	}
 	txn.Create(m)
-	if err := networks.InheritDenyRules(st, txn, source, m); err != nil {
+	if err := firewall.InheritDenyRules(ctx, standard.Write{Env: env, State: st, Txn: txn}, source, m); err != nil {
 		return nil, err
 	}
 	if req.GetStopped() {

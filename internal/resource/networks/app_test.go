@@ -5,14 +5,14 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
 
 func TestErrorsNameApps(t *testing.T) {
-	st, n := resourcetest.NewState("a"), &argonv1.Network{Meta: &argonv1.Meta{Id: "N", Name: "shop"}}
+	st, n := resourcetest.NewState("a"), &catalogv1.Network{Meta: &argonv1.Meta{Id: "N", Name: "shop"}}
 	st.Networks.Put("N", n)
 	st.Apps.Put("G", &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "api"}})
 	st.Machines.Put("M", &argonv1.Machine{
@@ -20,7 +20,5 @@ func TestErrorsNameApps(t *testing.T) {
 		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: "N"}}},
 	})
 	st = st.Relink()
-	peer := &argonv1.FirewallPeer{Kind: &argonv1.FirewallPeer_MachineId{MachineId: "api"}}
-	resourcetest.WantError(t, checkFirewallPeer(st, resource.Object{Kind: "rule", Name: "r"}, n, peer), connect.CodeInvalidArgument, "write label:app=api")
 	resourcetest.WantError(t, checkNoMembers(st, n), connect.CodeFailedPrecondition, "[SHOW app api]")
 }

@@ -2,14 +2,13 @@ package networks
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
-	"math"
 	"net/netip"
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
@@ -21,38 +20,14 @@ import (
 // This file validates bridged networks, which are external networks that are reached through the
 // servers' own bridges.
 
-// maxVLAN is the highest valid VLAN ID (IEEE 802.1Q).
-const maxVLAN = 4094
-
-// maxPeerPassword is the longest BGP password that the kernel accepts (TCP_MD5SIG_MAXKEYLEN).
-const maxPeerPassword = 80
-
-func planBridged(st *catalog.State, name string, lan *argonv1.Bridged) (*argonv1.NetworkSpec, error) {
-	is, bridge := resource.Object{Kind: "network", Name: name}, lan.GetBridge()
-	switch {
-	case bridge == "":
-		return nil, resource.Invalidf("%s: specify the bridge that connects the servers to this network", is)
-	case lan.GetVlan() > maxVLAN:
-		return nil, resource.Invalidf("%s: invalid VLAN ID (want 1 to %d)", is, maxVLAN)
-	case lan.GetVlan() != 0 && lan.GetNic():
-		return nil, resource.Invalidf("%s: a VLAN gets its own bridge, so NIC %s does not need one: do not request a bridge for the NIC", is, bridge)
-	}
+// checkUplink rejects a bridged network whose bridge and VLAN are taken, or that no server can connect to.
+func checkUplink(st *catalog.State, is resource.Object, lan *argonv1.Bridged) error {
 	for n := range st.Networks.Values() {
-		if other := n.GetSpec().GetBridged(); other.GetBridge() == bridge && other.GetVlan() == lan.GetVlan() {
-			return nil, resource.Errorf(resource.ReasonInUse, "%s: network %s already uses this bridge and VLAN", is, record.QualifiedName(n))
+		if other := n.GetSpec().GetBridged(); other.GetBridge() == lan.GetBridge() && other.GetVlan() == lan.GetVlan() {
+			return resource.Errorf(resource.ReasonInUse, "%s: network %s already uses this bridge and VLAN",
+				is, record.QualifiedName(n))
 		}
 	}
-	if err := checkUplink(st, is, lan); err != nil {
-		return nil, err
-	}
-	if err := cmp.Or(checkAddresses(st, is, lan), checkPeer(is, lan)); err != nil {
-		return nil, err
-	}
-	return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: proto.CloneOf(lan)}}, nil
-}
-
-// checkUplink rejects a bridged network that no server can connect to.
-func checkUplink(st *catalog.State, is resource.Object, lan *argonv1.Bridged) error {
 	nics, bridges, vlans := 0, 0, 0
 	for s := range st.Servers.Values() {
 		if record.NIC(s, lan.GetBridge()) != nil { // The NIC may be in a bridge of another network that is being removed.
@@ -95,76 +70,77 @@ func problemsWith(st *catalog.State, lan *argonv1.Bridged) (list []string) {
 	return list
 }
 
-// checkAddresses validates the subnet, address range and gateway of a bridged network.
-func checkAddresses(st *catalog.State, is resource.Object, lan *argonv1.Bridged) error {
+// validateAddresses validates the subnet, address range and gateway of a bridged network.
+func validateAddresses(lan *argonv1.Bridged) error {
 	switch n := len(lan.GetSubnets()); {
 	case n == 0 && lan.GetRange()+lan.GetGateway() == "":
 		return nil // Machines use the external network's own address assignment.
 	case n == 0:
-		return resource.Invalidf("%s: a range or gateway requires a subnet", is)
+		return errors.New("a range or gateway requires a subnet")
 	case n > 1 || strings.Contains(lan.GetSubnets()[0], ":"):
-		return resource.Invalidf("%s: specify exactly one IPv4 subnet", is)
+		return errors.New("specify exactly one IPv4 subnet")
 	case lan.GetRange() == "":
-		return resource.Invalidf("%s: subnet %s is shared with other hosts: specify the addresses that are free for machines, such as --range 192.0.2.100-192.0.2.150", is, lan.GetSubnets()[0])
+		const advice = "specify the addresses that are free for machines, such as --range 192.0.2.100-192.0.2.150"
+		return fmt.Errorf("subnet %s is shared with other hosts: %s", lan.GetSubnets()[0], advice)
 	}
 	p, err := ipam.ParseSubnet(lan.GetSubnets()[0])
 	if err != nil {
-		return resource.Invalidf("%s: %w", is, err)
+		return err
 	}
 	r, err := ipam.ParseRange(lan.GetRange())
-	if err = cmp.Or(err, ipam.CheckHost(p, r.First), ipam.CheckHost(p, r.Last)); err != nil {
-		return resource.Invalidf("%s: %w", is, err)
+	if err = cmp.Or(err, ipam.CheckHost(p, r.First), ipam.CheckHost(p, r.Last)); err != nil || lan.GetGateway() == "" {
+		return err
 	}
-	if lan.GetGateway() != "" {
-		gateway, err := netip.ParseAddr(lan.GetGateway())
-		switch {
-		case err != nil:
-			return resource.Invalidf("%s: gateway %.50q is not an IP address", is, lan.GetGateway())
-		case ipam.CheckHost(p, gateway) != nil:
-			return resource.Invalidf("%s: gateway: %w", is, ipam.CheckHost(p, gateway))
-		case r.Contains(gateway):
-			return resource.Invalidf("%s: gateway address %s is in the range %s", is, gateway, r)
-		}
+	switch gateway, err := netip.ParseAddr(lan.GetGateway()); {
+	case err != nil:
+		return fmt.Errorf("gateway %.50q is not an IP address", lan.GetGateway())
+	case ipam.CheckHost(p, gateway) != nil:
+		return fmt.Errorf("gateway: %w", ipam.CheckHost(p, gateway))
+	case r.Contains(gateway):
+		return fmt.Errorf("gateway address %s is in the range %s", gateway, r)
 	}
+	return nil
+}
+
+// checkRangeFree rejects a bridged network whose subnet or range has addresses that are in use elsewhere.
+func checkRangeFree(st *catalog.State, n *catalogv1.Network) error {
+	is, subnets, r := networkObject(n), record.Subnets(n), record.Range(n)
+	own := record.Subnets(st.Networks.Get(n.GetMeta().GetId()))
 	taken, whose := takenSubnets(st)
 	for i, other := range taken {
 		switch {
-		case whose[i] == is.String(): // Skip the subnet of the network that is being checked.
+		case slices.Contains(own, other):
 		case other.IsSingleIP() && r.Contains(other.Addr()): // Servers may be in the subnet, but not in the range.
-			return resource.Errorf(resource.ReasonInUse, "%s: %s has %s, which is in the range %s: choose another range", is, whose[i], other.Addr(), r)
-		case !other.IsSingleIP() && p.Overlaps(other):
-			return resource.Errorf(resource.ReasonInUse, "%s: subnet %s overlaps %s of %s", is, p, other, whose[i])
+			return resource.Errorf(resource.ReasonInUse, "%s: %s has %s, which is in the range %s: choose another range",
+				is, whose[i], other.Addr(), r)
+		case !other.IsSingleIP() && ipam.Overlapping(other, subnets) >= 0:
+			return resource.Errorf(resource.ReasonInUse, "%s: subnet %s overlaps %s of %s", is, subnets[0], other, whose[i])
 		}
 	}
 	return nil
 }
 
-// checkPeer validates the BGP peer to which a bridged network's addresses are announced.
-func checkPeer(is resource.Object, lan *argonv1.Bridged) error {
-	peer := lan.GetBgpPeer()
-	if peer == nil {
-		return nil
-	}
-	ip, err := netip.ParseAddr(peer.GetAddress())
-	switch {
-	case err != nil || ip.Is4In6() || ip.Zone() != "" || !ip.IsGlobalUnicast():
-		return resource.Invalidf("%s: BGP peer %.50q is not a valid unicast IP address", is, peer.GetAddress())
-	case len(peer.GetPassword()) > maxPeerPassword:
-		return resource.Invalidf("%s: the BGP peer's password is longer than %d bytes", is, maxPeerPassword)
-	case peer.GetHops() > math.MaxUint8:
-		return resource.Invalidf("%s: the BGP peer cannot be more than %d hops away", is, math.MaxUint8)
-	case peer.GetAs() == 0 || peer.GetOwnAs() == 0:
-		return resource.Invalidf("%s: specify the AS numbers of the servers and of the BGP peer", is)
+// validatePeer validates the BGP peer to which a bridged network's addresses are announced.
+func validatePeer(lan *argonv1.Bridged) error {
+	switch peer := lan.GetBgpPeer(); {
+	case peer == nil:
+	case !isHostAddress(peer.GetAddress()):
+		return fmt.Errorf("BGP peer %.50q is not a valid unicast IP address", peer.GetAddress())
 	case lan.GetVlan() != 0:
-		return resource.Invalidf("%s: a VLAN has no addresses to announce to a BGP peer", is)
+		return errors.New("a VLAN has no addresses to announce to a BGP peer")
 	}
 	return nil
+}
+
+func isHostAddress(text string) bool {
+	ip, err := netip.ParseAddr(text)
+	return err == nil && !ip.Is4In6() && ip.Zone() == "" && ip.IsGlobalUnicast()
 }
 
 // checkFreeInBridged returns an error if an IP address belongs to a machine in the bridged network,
 // or could be assigned to a machine there. It is used when the address is requested for another
 // kind of resource, such as a floating IP.
-func checkFreeInBridged(st *catalog.State, n *argonv1.Network, is resource.Object, a netip.Addr) error {
+func checkFreeInBridged(st *catalog.State, n *catalogv1.Network, is resource.Object, a netip.Addr) error {
 	if r := record.Range(n); r.Contains(a) {
 		return resource.Errorf(resource.ReasonInUse, "%s: network %s assigns the range %s to machines: choose another address", is, n.GetMeta().GetName(), r)
 	}
@@ -226,7 +202,7 @@ func checkOnLink(st *catalog.State, is resource.Object, a netip.Addr) error {
 // checkAddress returns an error if an address cannot be assigned to a machine in the network. In a
 // bridged network the operator is responsible for choosing a free address, so the only conflicts
 // detected are with servers, floating IPs, the console IP and the gateway.
-func checkAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, a netip.Addr) error {
+func checkAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, a netip.Addr) error {
 	lan := n.GetSpec().GetBridged()
 	if lan == nil {
 		return ipam.Check(p, a)

@@ -1,9 +1,7 @@
 package networks
 
 import (
-	"google.golang.org/protobuf/proto"
-
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -11,21 +9,23 @@ import (
 // unencryptedWarning is shown for every overlay network without encryption.
 const unencryptedWarning = "not encrypted: a host on the servers' network can read this network's traffic and inject packets"
 
-// planEncryption decides whether servers encrypt a network's traffic. Encryption is the default if
-// every server can encrypt in the kernel, where it is cheap.
-func planEncryption(st *catalog.State, name string, overlay *argonv1.Overlay) error {
-	kernels := true
-	for _, s := range resource.SortedRecords(&st.Servers) {
-		if s.GetWitness() {
-			continue // a witness runs no machines
+// encryptsInKernel reports whether every server that runs workloads can encrypt in the kernel, where it is cheap.
+func encryptsInKernel(st *catalog.State) bool {
+	for s := range st.Servers.Values() {
+		if !s.GetWitness() && !s.GetEncryption().GetInKernel() {
+			return false
 		}
-		if overlay.GetEncrypted() && s.GetEncryption() == nil {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: server %s has not reported support for encryption: upgrade the server and check its log, or use an unencrypted network", resource.Object{Kind: "network", Name: name}, s.GetMeta().GetName())
-		}
-		kernels = kernels && s.GetEncryption().GetInKernel()
 	}
-	if overlay.Encrypted == nil {
-		overlay.Encrypted = proto.Bool(kernels)
+	return true
+}
+
+func checkEncryption(st *catalog.State, n *catalogv1.Network) error {
+	for _, s := range resource.SortedRecords(&st.Servers) {
+		if n.GetSpec().GetOverlay().GetEncrypted() && !s.GetWitness() && s.GetEncryption() == nil {
+			const advice = "upgrade the server and check its log, or use an unencrypted network"
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: server %s has not reported support for encryption: %s",
+				networkObject(n), s.GetMeta().GetName(), advice)
+		}
 	}
 	return nil
 }

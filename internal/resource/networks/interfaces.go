@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -144,14 +145,14 @@ func JoinNetworks(st *catalog.State, m *argonv1.Machine) error {
 }
 
 // addressUsers returns the machines that have an address in a network, or list it as an allowed IP.
-func addressUsers(st *catalog.State, n *argonv1.Network, a netip.Addr) []*argonv1.Machine {
+func addressUsers(st *catalog.State, n *catalogv1.Network, a netip.Addr) []*argonv1.Machine {
 	id := n.GetMeta().GetId()
 	return slices.AppendSeq(workload.SharingAddress(st, id, a), st.MachinesWithAddress(id, a.String()))
 }
 
 // addresses returns one IP address for the machine in each subnet of a network. It uses the
 // requested address if there is one, and otherwise picks a free address.
-func addresses(st *catalog.State, m *argonv1.Machine, n *argonv1.Network, asked []string) (list []string, err error) {
+func addresses(st *catalog.State, m *argonv1.Machine, n *catalogv1.Network, asked []string) (list []string, err error) {
 	is, of := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, n.GetMeta().GetName()
 	owner := func(a netip.Addr) string {
 		for _, other := range addressUsers(st, n, a) {

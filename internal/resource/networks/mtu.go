@@ -3,24 +3,19 @@ package networks
 import (
 	"net/netip"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
-// The range of an overlay's MTU. IPv6 needs at least 1280 bytes.
-const minMTU, maxMTU = 1280, 9000
-
 // checkMTU rejects a custom MTU whose tunnelled packets would not fit on a server's link.
-func checkMTU(st *catalog.State, name string, o *argonv1.Overlay) error {
+func checkMTU(st *catalog.State, n *catalogv1.Network) error {
+	name, o := n.GetMeta().GetName(), n.GetSpec().GetOverlay()
 	mtu := int(o.GetMtu())
 	if mtu == 0 {
 		return nil
-	}
-	if mtu < minMTU || mtu > maxMTU {
-		return resource.Invalidf("network %s: invalid MTU %d (want %d-%d)", name, mtu, minMTU, maxMTU)
 	}
 	for _, s := range resource.SortedRecords(&st.Servers) {
 		address, _ := netip.ParseAddr(s.GetAddress())
@@ -31,17 +26,13 @@ func checkMTU(st *catalog.State, name string, o *argonv1.Overlay) error {
 	return nil
 }
 
-// setMTU changes the MTU of an overlay. A guest learns the MTU only when it starts.
-func setMTU(st *catalog.State, n *argonv1.Network, mtu uint32) error {
-	name, overlay := n.GetMeta().GetName(), n.GetSpec().GetOverlay()
-	if overlay == nil {
-		return resource.Invalidf("network %s: a bridged network has the MTU of its bridge", name)
-	}
+// checkNewMTU checks a change of an overlay's MTU. A guest learns the MTU only when it starts.
+func checkNewMTU(st *catalog.State, n *catalogv1.Network) error {
 	for m := range st.MachinesIn(n.GetMeta().GetId()) {
-		if m.GetAssignment().GetServerId() != "" && mtu != overlay.GetMtu() {
-			return resource.Errorf(resource.ReasonRunning, "network %s: cannot change the MTU while %s is running", name, resource.Describe(st, record.Noun(m), m))
+		if m.GetAssignment().GetServerId() != "" {
+			return resource.Errorf(resource.ReasonRunning, "%s: cannot change the MTU while %s is running",
+				networkObject(n), resource.Describe(st, record.Noun(m), m))
 		}
 	}
-	overlay.Mtu = mtu
-	return checkMTU(st, name, overlay)
+	return checkMTU(st, n)
 }

@@ -3,20 +3,21 @@ package networks
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 
-	"google.golang.org/protobuf/proto"
-
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/auth/tenancy"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 )
 
@@ -29,119 +30,111 @@ var Pool = netip.MustParsePrefix("10.128.0.0/9")
 
 const PoolBits = 16
 
-// Service implements the operations on networks, including packet traces.
+// Service implements the packet traces and the NIC counters.
 type Service struct {
 	Env *resource.Env
 }
 
-// CreateNetwork returns once the network is recorded. A server configures the network locally when
-// a machine in that network is assigned to it.
-func (s Service) CreateNetwork(ctx context.Context, req *argonv1.CreateNetworkRequest) (*argonv1.CreateNetworkResponse, error) {
-	var n *argonv1.Network
-	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
-		if n, err = PlanCreate(ctx, st, req); err != nil {
-			return err
-		}
-		// Every network creation writes the oldest server's record. Two concurrent creations
-		// therefore conflict and cannot produce overlapping subnets. planMachine uses the same
-		// technique.
-		txn.Create(n).Put(proto.CloneOf(resource.OldestServer(st)))
-		return nil
-	})
-	if err != nil {
-		return nil, err
+// Kind returns the rules of networks. A server configures a network when a member is assigned to it.
+func Kind() standard.Kind {
+	return standard.Rules[*catalogv1.Network, *argonv1.Network]{
+		Check: checkRequest, Default: defaultNetwork, Validate: validateNetwork, Plan: planNetwork, Delete: deleteNetwork,
+		Show: showNetwork, Inspect: inspectNetwork,
 	}
-	if now := st.Networks.Get(n.GetMeta().GetId()); now != nil {
-		n = now
-	}
-	return &argonv1.CreateNetworkResponse{Network: NetworkView(st, n)}, nil
 }
 
-// PlanCreate validates a request on behalf of the caller, and returns the new network's record.
-func PlanCreate(ctx context.Context, st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1.Network, error) {
-	admin := resource.IsClusterAdmin(ctx, st)
-	if !admin && req.GetSpec().GetBridged() != nil { // Planning would reveal the devices of the servers.
-		return nil, resource.Errorf(resource.ReasonNotAllowed, "only a cluster admin may create a bridged network")
-	}
-	n, err := planNetwork(st, req)
-	if err != nil || admin {
-		return n, err
-	}
-	return n, checkTenantNetwork(st, req)
+// Default returns the default network of a project. Without subnets, it gets free ones.
+func Default(subnets []string) *argonv1.Network {
+	overlay := &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: subnets}}
+	return &argonv1.Network{Meta: &argonv1.Meta{Name: record.DefaultNetwork}, Spec: &argonv1.NetworkSpec{Kind: overlay}}
 }
 
-func planNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) (*argonv1.Network, error) {
-	name := req.GetName()
-	if err := checkNewName(st, name); err != nil {
-		return nil, err
-	}
-	// A server without network support would run machines without their networks. Check every
-	// member of the cluster, including servers that are down, because they may come back.
-	for _, s := range resource.SortedRecords(&st.Servers) {
-		if !record.HasCapability(s, record.CapNetworks) {
-			return nil, resource.Errorf(resource.ReasonUnsuitable, "%s: server %s has not reported support for networks: run the server as root and check its log, or remove the server if it is permanently lost", resource.Object{Kind: "network", Name: name}, s.GetMeta().GetName())
-		}
-	}
-	n := &argonv1.Network{Meta: st.NewMeta(name)}
-	var err error
-	if lan := req.GetSpec().GetBridged(); lan != nil {
-		n.Spec, err = planBridged(st, name, lan)
-	} else {
-		n.Spec, err = planOverlay(st, n.GetMeta(), req.GetSpec().GetOverlay())
-	}
-	if err != nil {
-		return nil, err
-	}
-	if err := resource.SetLabels("network", n.GetMeta(), req.GetLabels(), nil); err != nil {
-		return nil, err
-	}
-	n.Vni, err = freeVNI(st)
-	return n, err
+func networkObject(n *catalogv1.Network) resource.Object {
+	return resource.Object{Kind: catalog.KindNetwork, Name: n.GetMeta().GetName()}
 }
 
-// checkNewName rejects a name that is invalid, reserved or taken.
-func checkNewName(st *catalog.State, name string) error {
-	if err := resource.CheckName("network", name); err != nil {
-		return err
-	}
-	if name == userMode {
-		return resource.Invalidf("network %s: this name is reserved for user-mode networking: choose another name", name)
-	}
-	if tenancy.Network(st, name) != nil {
-		return resource.AlreadyExists("network", name)
+func checkRequest(ctx context.Context, w standard.Write, old, n *catalogv1.Network) error {
+	wasBridged, isBridged := old.GetSpec().GetBridged() != nil, n.GetSpec().GetBridged() != nil
+	switch admin := resource.IsClusterAdmin(ctx, w.State); {
+	case wasBridged && !isBridged:
+		return resource.Invalidf("%s is bridged, and cannot have an MTU or other settings of an overlay", networkObject(old))
+	case old != nil && !wasBridged && isBridged:
+		return resource.Invalidf("%s: this setting applies only to networks created with --bridge", networkObject(old))
+	case !admin && isBridged: // Planning would reveal the devices of the servers.
+		return resource.Errorf(resource.ReasonNotAllowed, "only a cluster admin may manage a bridged network")
+	case !admin && old == nil:
+		return checkTenantNetwork(w.State, n)
 	}
 	return nil
 }
 
-func planOverlay(st *catalog.State, is *argonv1.Meta, asked *argonv1.Overlay) (*argonv1.NetworkSpec, error) {
-	name := is.GetName()
-	overlay := proto.CloneOf(asked)
-	if overlay == nil {
-		overlay = &argonv1.Overlay{}
+func defaultNetwork(_ context.Context, st *catalog.State, n *catalogv1.Network) error {
+	if n.GetSpec().GetBridged() != nil {
+		return nil
 	}
-	taken, whose := takenSubnets(st)
+	overlay := cmp.Or(n.GetSpec().GetOverlay(), &argonv1.Overlay{})
+	n.Spec.Kind = &argonv1.NetworkSpec_Overlay{Overlay: overlay}
+	if overlay.Encrypted == nil && n.GetVni() == 0 {
+		overlay.Encrypted = new(encryptsInKernel(st))
+	}
 	if len(overlay.GetSubnets()) == 0 {
+		taken, _ := takenSubnets(st)
 		p, err := freeSubnet(st, taken)
 		if err != nil {
-			return nil, resource.Errorf(resource.ReasonTooMany, "%s: %w: specify a subnet in another range", resource.Object{Kind: "network", Name: name}, err)
+			return resource.Errorf(resource.ReasonTooMany, "%s: %w: specify a subnet in another range", networkObject(n), err)
 		}
-		overlay.Subnets = []string{p.String(), ipam.UniqueLocal(is.GetId()).String()}
+		overlay.Subnets = []string{p.String(), ipam.UniqueLocal(n.GetMeta().GetId()).String()}
 	}
-	own, err := ParseSubnets(name, overlay.GetSubnets())
-	if err != nil {
-		return nil, err
+	sorted, err := ParseSubnets(n.GetMeta().GetName(), overlay.GetSubnets())
+	for i, p := range sorted {
+		overlay.Subnets[i] = p.String()
 	}
-	overlay.Subnets = nil
-	for _, p := range own {
-		overlay.Subnets = append(overlay.Subnets, p.String())
+	return err
+}
+
+func validateNetwork(n *catalogv1.Network) error {
+	lan := n.GetSpec().GetBridged()
+	switch {
+	case n.GetMeta().GetName() == userMode:
+		return errors.New("this name is reserved for user-mode networking: choose another name")
+	case lan.GetVlan() != 0 && lan.GetNic():
+		return fmt.Errorf("a VLAN gets its own bridge: do not request a bridge for NIC %s", lan.GetBridge())
+	}
+	return cmp.Or(validateAddresses(lan), validatePeer(lan))
+}
+
+func planNetwork(_ context.Context, w standard.Write, old, n *catalogv1.Network) (err error) {
+	st := w.State
+	if old != nil {
+		return planChange(w, old, n)
+	}
+	// A server without network support would run machines without their networks. A server that is down may return.
+	for _, s := range resource.SortedRecords(&st.Servers) {
+		if !record.HasCapability(s, record.CapNetworks) {
+			const advice = "run the server as root and check its log, or remove the server if it is permanently lost"
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: server %s has not reported support for networks: %s",
+				networkObject(n), s.GetMeta().GetName(), advice)
+		}
+	}
+	w.Txn.Serialize(st.Revision) // Subnets can overlap without being equal, so no claim protects them.
+	if n.Vni, err = freeVNI(st); err != nil {
+		return err
+	}
+	if n.GetSpec().GetBridged() != nil {
+		return cmp.Or(checkUplink(st, networkObject(n), n.GetSpec().GetBridged()), checkRangeFree(st, n))
+	}
+	return cmp.Or(checkSubnetsFree(st, n), checkEncryption(st, n), checkMTU(st, n))
+}
+
+func checkSubnetsFree(st *catalog.State, n *catalogv1.Network) error {
+	taken, whose := takenSubnets(st)
+	for _, p := range record.Subnets(n) {
 		if i := ipam.Overlapping(p, taken); i >= 0 {
-			return nil, resource.Errorf(resource.ReasonInUse, "%s: subnet %s overlaps %s of %s: choose another subnet", resource.Object{Kind: "network", Name: name}, p, taken[i], whose[i])
+			return resource.Errorf(resource.ReasonInUse, "%s: subnet %s overlaps %s of %s: choose another subnet",
+				networkObject(n), p, taken[i], whose[i])
 		}
 	}
-	if err := cmp.Or(planEncryption(st, name, overlay), checkMTU(st, name, overlay)); err != nil {
-		return nil, err
-	}
-	return &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: overlay}}, nil
+	return nil
 }
 
 // ParseSubnets parses the subnets of one network: at most one per address family, with IPv4 first.
@@ -237,25 +230,26 @@ func freeVNI(st *catalog.State) (uint32, error) {
 	return 0, resource.Errorf(resource.ReasonTooMany, "maximum number of networks reached")
 }
 
-// NetworkView returns the API view of a network.
-func NetworkView(st *catalog.State, n *argonv1.Network) *argonv1.NetworkView {
-	v := &argonv1.NetworkView{Network: n, Interfaces: uint32(len(ownMembers(st, n)))}
-	if o := n.GetSpec().GetOverlay(); o != nil && !o.GetEncrypted() {
-		v.Warnings = []string{unencryptedWarning}
-	}
+func showNetwork(st *catalog.State, _ authz.Rights, n *catalogv1.Network, out *argonv1.Network) bool {
+	out.Status = &argonv1.NetworkStatus{Vni: n.GetVni(), Interfaces: uint32(len(ownMembers(st, n)))}
 	if lan := n.GetSpec().GetBridged(); lan != nil {
-		if lan.GetBgpPeer().GetPassword() != "" {
-			v.Network = proto.CloneOf(n)
-			v.Network.Spec.GetBridged().BgpPeer.Password = ""
-		}
-		v.UnavailableServers, v.Problems = serversWithout(st, lan), problemsWith(st, lan)
+		out.Status.UnavailableServers, out.Status.Problems = serversWithout(st, lan), problemsWith(st, lan)
+	} else if !n.GetSpec().GetOverlay().GetEncrypted() {
+		out.Status.Warnings = []string{unencryptedWarning}
 	}
-	v.Problems = append(v.Problems, firewallProblems(st, n)...)
-	return v
+	out.Status.Problems = append(out.Status.Problems, firewallProblems(st, n)...)
+	return true
+}
+
+func inspectNetwork(
+	ctx context.Context, env *resource.Env, st *catalog.State, n *catalogv1.Network, out *argonv1.Network,
+) {
+	out.Status.Members = ownMembers(st, n)
+	Service{Env: env}.addCounters(ctx, st, out.Status.Members)
 }
 
 // firewallProblems describes the host firewalls that drop a network's traffic.
-func firewallProblems(st *catalog.State, n *argonv1.Network) (list []string) {
+func firewallProblems(st *catalog.State, n *catalogv1.Network) (list []string) {
 	for s := range st.Servers.Values() {
 		for _, c := range s.GetFirewallConflicts() {
 			if slices.Contains(c.GetNetworkIds(), n.GetMeta().GetId()) {
@@ -268,7 +262,7 @@ func firewallProblems(st *catalog.State, n *argonv1.Network) (list []string) {
 }
 
 // members returns the interfaces in a network, sorted by address.
-func members(st *catalog.State, n *argonv1.Network) []*argonv1.NetworkMember {
+func members(st *catalog.State, n *catalogv1.Network) []*argonv1.NetworkMember {
 	var list []*argonv1.NetworkMember
 	for m := range st.MachinesIn(n.GetMeta().GetId()) {
 		for _, i := range m.GetSpec().GetNetworks() {
@@ -299,74 +293,13 @@ func firstAddress(m *argonv1.NetworkMember) netip.Addr {
 	return netip.Addr{}
 }
 
-func (s Service) ListNetworks(ctx context.Context, req *argonv1.ListNetworksRequest) (*argonv1.ListNetworksResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	name := func(n *argonv1.Network) string { return n.GetMeta().GetName() }
-	list, next, err := resource.Page(req, resource.FromSlice(tenancy.Networks(st), name), func(n *argonv1.Network) bool {
-		return strings.HasPrefix(name(n), req.GetNamePrefix())
-	})
-	if err != nil {
-		return nil, err
-	}
-	return &argonv1.ListNetworksResponse{Networks: resource.MapViews(st, list, NetworkView), NextPageToken: next}, nil
-}
-
-func (s Service) GetNetwork(ctx context.Context, req *argonv1.GetNetworkRequest) (*argonv1.GetNetworkResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	n := tenancy.Network(st, req.GetName())
-	if n == nil {
-		return nil, resource.NotFound("network", req.GetName())
-	}
-	res := &argonv1.GetNetworkResponse{Network: NetworkView(st, n), Members: ownMembers(st, n)}
-	if req.GetCounters() {
-		s.addCounters(ctx, st, res.GetMembers())
-	}
-	return res, nil
-}
-
-// RemoveNetwork deletes the network's record. Servers then tear down their parts of it.
-func (s Service) RemoveNetwork(ctx context.Context, req *argonv1.RemoveNetworkRequest) (*argonv1.RemoveNetworkResponse, error) {
-	name := req.GetName()
-	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		n, ok := resource.ByName(&st.Networks, name)
-		if !ok {
-			return resource.NotFound("network", name)
-		}
-		if err := resource.CheckRevision("network", n.GetMeta(), req); err != nil {
-			return err
-		}
-		if err := cmp.Or(checkNotShared(st, n), checkNoMembers(st, n)); err != nil {
-			return err
-		}
-		if err := CheckNoFloatingIPs(resource.Object{Kind: "network", Name: name}, slices.Collect(st.FloatingIPsIn(n.GetMeta().GetId()))); err != nil {
-			return err
-		}
-		var rules []string
-		for _, r := range resource.SortByName(st.RulesFor(n.GetMeta().GetId())) {
-			rules = append(rules, r.GetMeta().GetName())
-		}
-		if len(rules) > 0 {
-			return resource.Errorf(resource.ReasonInUse, "%s still has %s, which must be removed first", resource.Object{Kind: "network", Name: name}, describe.Names("firewall rule", rules)).
-				Suggest(resource.Remedy(resource.ActionRemove, "rule", rules[0]))
-		}
-		txn.Delete(n)
-		resource.GuardAppSpecs(st, txn)
-		return nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	return &argonv1.RemoveNetworkResponse{}, nil
+func deleteNetwork(_ context.Context, w standard.Write, n *catalogv1.Network) error {
+	w.Txn.Serialize(w.State.Revision) // An app may be joining the network.
+	return cmp.Or(checkNotShared(w.State, n), checkNoMembers(w.State, n))
 }
 
 // checkNoMembers returns an error if a machine, an app or an app instance is attached to a network.
-func checkNoMembers(st *catalog.State, n *argonv1.Network) error {
+func checkNoMembers(st *catalog.State, n *catalogv1.Network) error {
 	is := resource.Object{Kind: "network", Name: n.GetMeta().GetName()}
 	var machines, apps, shares []string
 	addApp := func(name string, s *argonv1.MachineSpec) {

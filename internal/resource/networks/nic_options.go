@@ -9,6 +9,9 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -75,7 +78,7 @@ func checkAlias(alias string) error {
 
 // checkNICs validates the NICs of a machine or an app against their networks, whose IDs must be resolved.
 func checkNICs(st *catalog.State, is resource.Object, nics []*argonv1.NetworkInterface) error {
-	seen := map[*argonv1.Network]bool{}
+	seen := map[*catalogv1.Network]bool{}
 	for _, nic := range nics {
 		n := st.Networks.Get(nic.GetNetworkId())
 		if n != nil && seen[n] {
@@ -94,7 +97,7 @@ func checkNICs(st *catalog.State, is resource.Object, nics []*argonv1.NetworkInt
 
 // checkOptionsApply rejects the options that would have no effect in a network. n is nil for user-mode
 // networking.
-func checkOptionsApply(n *argonv1.Network, nic *argonv1.NetworkInterface) error {
+func checkOptionsApply(n *catalogv1.Network, nic *argonv1.NetworkInterface) error {
 	switch lan := n.GetSpec().GetBridged(); {
 	case n.GetSpec().GetOverlay() == nil && (len(nic.GetAliases()) > 0 || nic.GetDnsIpv6()):
 		return errors.New("aliases and dns-ipv6 require an overlay network, in which Argon serves DNS")
@@ -109,7 +112,7 @@ func checkOptionsApply(n *argonv1.Network, nic *argonv1.NetworkInterface) error 
 }
 
 // checkAllowedAddresses rejects an allowed address that already belongs to a machine or the gateway.
-func checkAllowedAddresses(st *catalog.State, n *argonv1.Network, nic *argonv1.NetworkInterface) error {
+func checkAllowedAddresses(st *catalog.State, n *catalogv1.Network, nic *argonv1.NetworkInterface) error {
 	for _, text := range nic.GetAllowedMacs() {
 		mac, _ := hypervisor.ParseMAC(text) // validated by checkNICSyntax
 		if owner := otherApp(st, "", st.AppsWithMAC(mac)); owner != "" {
@@ -158,4 +161,33 @@ func checkClientIP(st *catalog.State, is resource.Object, spec *argonv1.MachineS
 		return resource.Invalidf("%s: a port cannot preserve the client's IP address if the first NIC is in an isolated network", is)
 	}
 	return nil
+}
+
+// JoinsNetwork reports whether next has a NIC in a network, or in user mode, where current has none.
+func JoinsNetwork(current, next *argonv1.MachineSpec) bool {
+	return slices.ContainsFunc(next.GetNetworks(), func(nic *argonv1.NetworkInterface) bool {
+		return !record.HasNIC(current, nic.GetNetworkId())
+	})
+}
+
+// KeepAntiSpoofing gives each saved NIC the anti-spoofing exceptions and the VLANs that the NIC has now. A NIC
+// that was removed since gets none. KeepAntiSpoofing reports whether it has changed a NIC.
+func KeepAntiSpoofing(saved, current []*argonv1.NetworkInterface) (changed bool) {
+	current = slices.Clone(current)
+	for _, nic := range saved {
+		// The NICs in an app's template have no MAC addresses, and are matched in order.
+		i := slices.IndexFunc(current, func(n *argonv1.NetworkInterface) bool {
+			return n.GetNetworkId() == nic.GetNetworkId() && n.GetMac() == nic.GetMac()
+		})
+		var now *argonv1.NetworkInterface
+		if i >= 0 {
+			now = current[i]
+			current = slices.Delete(current, i, i+1)
+		}
+		before := proto.CloneOf(nic)
+		nic.AllowedIps, nic.AllowedMacs = now.GetAllowedIps(), now.GetAllowedMacs()
+		nic.NoAntiSpoofing, nic.TrunkVlans = now.GetNoAntiSpoofing(), now.GetTrunkVlans()
+		changed = changed || !proto.Equal(before, nic)
+	}
+	return changed
 }

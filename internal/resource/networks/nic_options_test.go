@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -28,7 +29,7 @@ func fromText[M proto.Message](t *testing.T, m M, text string) M {
 func TestNICOptions(t *testing.T) {
 	st := resourcetest.NewState("a")
 	for name, spec := range map[string]string{"shop": `overlay {subnets: "10.7.0.0/24"}`, "lan": `bridged {bridge: "br0"}`} {
-		st.Networks.Put(name, &argonv1.Network{Meta: &argonv1.Meta{Id: name, Name: name}, Spec: fromText(t, &argonv1.NetworkSpec{}, spec)})
+		st.Networks.Put(name, &catalogv1.Network{Meta: &argonv1.Meta{Id: name, Name: name}, Spec: fromText(t, &argonv1.NetworkSpec{}, spec)})
 	}
 	st.Machines.Put("M", fromText(t, &argonv1.Machine{}, `meta {id: "M" name: "db"}
 		spec {networks {network_id: "shop" mac: "52:54:00:00:00:0a" addresses: "10.7.0.3" allowed_ips: "10.7.0.100"}}`))

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -35,9 +36,9 @@ func poolBits(st *catalog.State) int {
 
 // checkTenantNetwork checks a new overlay of a caller who is not a cluster admin. Servers route an
 // overlay's subnets to it, so an arbitrary subnet could capture their traffic to any other host.
-func checkTenantNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) error {
-	is := resource.Object{Kind: "network", Name: req.GetName()}
-	if len(req.GetSpec().GetOverlay().GetSubnets()) > 0 {
+func checkTenantNetwork(st *catalog.State, n *catalogv1.Network) error {
+	is := networkObject(n)
+	if len(n.GetSpec().GetOverlay().GetSubnets()) > 0 {
 		return resource.Errorf(resource.ReasonNotAllowed, "%s: only a cluster admin may choose a subnet: omit the subnet to get a free one", is)
 	}
 	if len(slices.Collect(st.Networks.InProject())) >= maxTenantNetworks {
@@ -48,7 +49,7 @@ func checkTenantNetwork(st *catalog.State, req *argonv1.CreateNetworkRequest) er
 
 // checkTenantFloatingIP checks a new floating IP of a caller who is not a cluster admin. An address
 // outside the network's subnet could belong to any host that the servers or their BGP peer can reach.
-func checkTenantFloatingIP(st *catalog.State, a *argonv1.FloatingIP) error {
+func checkTenantFloatingIP(st *catalog.State, a *catalogv1.FloatingIP) error {
 	n := st.Networks.Get(a.GetSpec().GetNetworkId())
 	for _, ip := range a.GetSpec().GetIps() {
 		if !slices.ContainsFunc(record.Subnets(n), func(p netip.Prefix) bool { return p.Contains(netip.MustParseAddr(ip)) }) {
@@ -59,7 +60,7 @@ func checkTenantFloatingIP(st *catalog.State, a *argonv1.FloatingIP) error {
 }
 
 // checkNotShared returns an error if other projects may use a network.
-func checkNotShared(st *catalog.State, n *argonv1.Network) error {
+func checkNotShared(st *catalog.State, n *catalogv1.Network) error {
 	for p := range st.Projects.Values() {
 		if slices.Contains(p.GetSpec().GetNetworkIds(), n.GetMeta().GetId()) {
 			return resource.Errorf(resource.ReasonInUse, "%s is shared with other projects: remove it from them first", resource.Object{Kind: "network", Name: n.GetMeta().GetName()}).
@@ -106,6 +107,6 @@ func anonymized[R interface {
 }
 
 // ownMembers is like members, but omits the NICs of other projects.
-func ownMembers(st *catalog.State, n *argonv1.Network) []*argonv1.NetworkMember {
+func ownMembers(st *catalog.State, n *catalogv1.Network) []*argonv1.NetworkMember {
 	return slices.DeleteFunc(members(st, n), func(m *argonv1.NetworkMember) bool { return m.GetMachine() == hiddenName })
 }

@@ -8,9 +8,6 @@ import (
 	"net/mail"
 	"net/url"
 	"strconv"
-	"strings"
-	"time"
-	"unicode"
 
 	"google.golang.org/protobuf/proto"
 
@@ -18,21 +15,15 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
 )
 
-const (
-	maxDelay       = 24 * time.Hour
-	maxSpecBytes   = 64 << 10
-	maxSecretBytes = 8 << 10
-)
+const maxSpecBytes = 64 << 10
 
 // checkSpec validates a notifier's settings. Its errors never quote the webhook URL.
 func checkSpec(spec *argonv1.NotifierSpec, hasSecret bool) error {
-	switch delay := spec.GetDelay().AsDuration(); {
+	switch {
 	case proto.Size(spec) > maxSpecBytes:
 		return fmt.Errorf("settings are larger than %d bytes", maxSpecBytes)
 	case (spec.GetWebhookUrl() == "") == (spec.GetSmtpServer() == ""):
 		return errors.New("specify either a webhook URL or an SMTP server")
-	case delay < 0 || delay > maxDelay:
-		return fmt.Errorf("invalid delay %v (want 0s to 24h)", delay)
 	case spec.GetCaPem() != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(spec.GetCaPem())):
 		return errors.New("the CA bundle contains no PEM certificate")
 	case spec.GetWebhookUrl() != "":
@@ -73,13 +64,6 @@ func checkSMTP(spec *argonv1.NotifierSpec, hasPassword bool) error {
 		if parsed, err := mail.ParseAddress(address); err != nil || parsed.Address != address {
 			return fmt.Errorf("invalid email address %.100q (want USER@DOMAIN)", address)
 		}
-	}
-	return nil
-}
-
-func checkSecret(value string) error {
-	if len(value) > maxSecretBytes || strings.ContainsFunc(value, unicode.IsControl) {
-		return fmt.Errorf("invalid secret (want one line of at most %d bytes)", maxSecretBytes)
 	}
 	return nil
 }

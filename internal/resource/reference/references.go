@@ -5,6 +5,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -14,14 +15,10 @@ type Reference struct {
 }
 
 // referenceFields maps the full name of each field that refers to a resource to the resource's
-// kind.
+// kind, unless the schema declares it.
 var referenceFields = map[protoreflect.FullName]string{
 	"argon.v1.NetworkInterface.network_id":         catalog.KindNetwork,
-	"argon.v1.FloatingIPSpec.network_id":           catalog.KindNetwork,
-	"argon.v1.FirewallRuleSpec.network_id":         catalog.KindNetwork,
 	"argon.v1.MachineSpec.volume_ids":              catalog.KindVolume,
-	"argon.v1.FloatingIPTarget.machine_id":         catalog.KindMachine,
-	"argon.v1.FirewallPeer.machine_id":             catalog.KindMachine,
 	"argon.v1.Container.image_id":                  "app image",
 	"argon.v1.ShareMount.name":                     "share",
 	"argon.v1.ShareSpec.network_id":                catalog.KindNetwork,
@@ -50,6 +47,9 @@ func Rename(m proto.Message, names func(Reference) string) {
 func walk(m protoreflect.Message, path string, found func(r Reference, set func(string))) {
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		kind, refers := referenceFields[f.FullName()]
+		if declared := schema.RefersTo(f); declared != nil {
+			kind, refers = declared.GetKind(), true
+		}
 		at := path + f.JSONName()
 		switch {
 		case refers && f.IsList():

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
@@ -90,11 +88,7 @@ func PlanServerRemoval(st *catalog.State, txn *catalog.Txn, req *argonv1.RemoveS
 		return err
 	}
 	// A removal is valid only if other servers remain, so two concurrent removals must conflict.
-	// Each removal therefore writes the record of the oldest remaining server. A concurrent removal
-	// either writes or deletes that same record, which causes the conflict.
-	others := st.Clone()
-	others.Servers.Delete(server.GetMeta().GetId())
-	txn.Delete(server).Put(proto.CloneOf(resource.OldestServer(others)))
+	txn.Delete(server).Serialize(st.Revision)
 	if id := server.GetMeta().GetId(); !placement.Alive(st, id) {
 		txn.WhileLost(id, server.GetMeta().GetRevision())
 	}

@@ -12,47 +12,85 @@ import (
 	"strings"
 
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // Rules holds the rules of a kind that the schema cannot declare. R is the stored record, and P is the public resource.
-// Each function is optional, may run several times for one request, and must have no effect outside its arguments.
+// Each function is optional, may run several times for one request, and must have no effect outside its arguments. The
+// argument old is nil at creation.
 type Rules[R, P schema.Object] struct {
-	// Default fills in the computed fields of a spec that are empty.
+	// Check refuses what this caller may not ask for. It sees the spec without defaults.
+	Check func(ctx context.Context, w Write, old, r R) error
+	// Default fills in the computed fields of a spec that are empty, and gives values their canonical form.
 	Default func(context.Context, *catalog.State, R) error
 	// Validate checks the rules between the fields of a spec. It also runs on stored records.
 	Validate func(R) error
-	// Plan checks a valid record against the cluster, and sets its fields outside the spec. old is nil at creation.
+	// Plan checks a valid record against the cluster, sets its fields outside the spec, and stores its secrets.
 	Plan func(ctx context.Context, w Write, old, r R) error
+	// Delete checks a deletion, and deletes what the record owns. If it sets the field removing of r, the record stays
+	// until the controller has finished the cleanup.
+	Delete func(ctx context.Context, w Write, r R) error
 	// Admit checks the whole transaction after a creation, an update or a deletion has been added.
 	Admit func(*catalog.State, *catalog.Txn) error
+
 	// Show adds the status to out, which has copies of the meta and the spec of r, and removes what the caller must not
 	// see. It reports whether the caller may see the resource at all.
-	Show func(ctx context.Context, st *catalog.State, r R, out P) bool
-	// Warn returns the warnings for the caller who has written a resource.
+	Show func(st *catalog.State, caller authz.Rights, r R, out P) bool
+	// Inspect adds the part of the status that costs too much for a list.
+	Inspect func(ctx context.Context, env *resource.Env, st *catalog.State, r R, out P)
+	// Reveal adds the secret fields that Plan has stored outside the record.
+	Reveal func(ctx context.Context, env *resource.Env, st *catalog.State, r R, out P)
+	// Warn returns the warnings about a resource that has just been written.
 	Warn func(P) []string
 }
 
-// Kind is the Rules of any kind.
+// Kind is the Rules of any kind. Its methods take the kind's records.
 type Kind interface {
-	name() string
-	setDefaults(ctx context.Context, st *catalog.State, r schema.Object) error
+	// Name returns the name of the kind.
+	Name() string
+	// Resource returns the public form of a record, or nil if r is nil or the caller may not see it.
+	Resource(st *catalog.State, caller authz.Rights, r schema.Object) schema.Object
+
+	complete(ctx context.Context, w Write, old, r schema.Object) error
 	validate(r schema.Object) error
 	plan(ctx context.Context, w Write, old, r schema.Object) error
+	delete(ctx context.Context, w Write, r schema.Object) error
 	admit(w Write) error
-	// show returns the resource of a record, or nil if r is nil or the caller may not see it.
-	show(ctx context.Context, st *catalog.State, r schema.Object) schema.Object
-	warn(shown schema.Object) []string
+	inspect(ctx context.Context, env *resource.Env, st *catalog.State, r, out schema.Object)
+	reveal(ctx context.Context, env *resource.Env, st *catalog.State, r, out schema.Object)
+	warn(out schema.Object) []string
 }
 
-func (Rules[R, P]) name() string { return schema.KindFor[P]() }
+// Name implements Kind.
+func (Rules[R, P]) Name() string { return schema.KindFor[P]() }
 
-func (k Rules[R, P]) setDefaults(ctx context.Context, st *catalog.State, r schema.Object) error {
-	if k.Default == nil {
+// Resource implements Kind.
+func (k Rules[R, P]) Resource(st *catalog.State, caller authz.Rights, r schema.Object) schema.Object {
+	if r == nil {
 		return nil
 	}
-	return k.Default(ctx, st, r.(R))
+	out := schema.Fill(schema.New(k.Name()), r.GetMeta(), schema.Spec(r))
+	out.GetMeta().Deleting = isDeleting(r)
+	schema.RewriteReferences(out, st.InProjectOf(r).TargetName)
+	for _, f := range schema.Fields(out, schema.IsSecret) {
+		f.Clear(out)
+	}
+	if k.Show != nil && !k.Show(st, caller, r.(R), out.(P)) {
+		return nil
+	}
+	return out
+}
+
+func (k Rules[R, P]) complete(ctx context.Context, w Write, old, r schema.Object) (err error) {
+	if was, _ := old.(R); k.Check != nil {
+		err = k.Check(ctx, w, was, r.(R))
+	}
+	if err != nil || k.Default == nil {
+		return err
+	}
+	return k.Default(ctx, w.State, r.(R))
 }
 
 func (k Rules[R, P]) validate(r schema.Object) error {
@@ -70,6 +108,13 @@ func (k Rules[R, P]) plan(ctx context.Context, w Write, old, r schema.Object) er
 	return k.Plan(ctx, w, was, r.(R))
 }
 
+func (k Rules[R, P]) delete(ctx context.Context, w Write, r schema.Object) error {
+	if k.Delete == nil {
+		return nil
+	}
+	return k.Delete(ctx, w, r.(R))
+}
+
 func (k Rules[R, P]) admit(w Write) error {
 	if k.Admit == nil {
 		return nil
@@ -77,22 +122,26 @@ func (k Rules[R, P]) admit(w Write) error {
 	return k.Admit(w.State, w.Txn)
 }
 
-func (k Rules[R, P]) show(ctx context.Context, st *catalog.State, r schema.Object) schema.Object {
-	if r == nil {
-		return nil
+func (k Rules[R, P]) inspect(ctx context.Context, env *resource.Env, st *catalog.State, r, out schema.Object) {
+	if k.Inspect != nil {
+		k.Inspect(ctx, env, st, r.(R), out.(P))
 	}
-	out := schema.Fill(schema.New(k.name()), r.GetMeta(), schema.Spec(r))
-	if k.Show != nil && !k.Show(ctx, st, r.(R), out.(P)) {
-		return nil
-	}
-	return out
 }
 
-func (k Rules[R, P]) warn(shown schema.Object) []string {
+func (k Rules[R, P]) reveal(ctx context.Context, env *resource.Env, st *catalog.State, r, out schema.Object) {
+	for _, f := range schema.Fields(out, schema.IsSecret) {
+		f.Inherit(out, r)
+	}
+	if k.Reveal != nil {
+		k.Reveal(ctx, env, st, r.(R), out.(P))
+	}
+}
+
+func (k Rules[R, P]) warn(out schema.Object) []string {
 	if k.Warn == nil {
 		return nil
 	}
-	return k.Warn(shown.(P))
+	return k.Warn(out.(P))
 }
 
 // Kinds is a list of kinds.
@@ -101,7 +150,7 @@ type Kinds []Kind
 // Named returns a kind, or an error that lists the kinds.
 func (all Kinds) Named(name string) (Kind, error) {
 	for _, k := range all {
-		if k.name() == name {
+		if k.Name() == name {
 			return k, nil
 		}
 	}

@@ -53,7 +53,7 @@ func (s Service) Preview(ctx context.Context, st *catalog.State, req Mutation) (
 		return nil, err
 	}
 	return s.Env.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
-		_, err := Write{s.Env, st, txn}.add(ctx, k, req)
+		_, err := Write{Env: s.Env, State: st, Txn: txn}.add(ctx, k, req)
 		return err
 	})
 }
@@ -72,7 +72,7 @@ func (s Service) commit(ctx context.Context, req Mutation) (*argonv1.Resource, [
 	var id string
 	var after *catalog.State
 	plan := func(st *catalog.State, txn *catalog.Txn) (err error) {
-		id, err = Write{s.Env, st, txn}.addOnce(ctx, k, req)
+		id, err = Write{Env: s.Env, State: st, Txn: txn}.addOnce(ctx, k, req)
 		if req.GetValidateOnly() {
 			after, _ = txn.Preview(st)
 		}
@@ -87,10 +87,10 @@ func (s Service) commit(ctx context.Context, req Mutation) (*argonv1.Resource, [
 			return nil, nil, err
 		}
 	}
-	shown := k.show(ctx, after, after.ByID(k.name(), id))
+	shown := k.Resource(after, resource.RightsOf(ctx, after), after.ByID(k.Name(), id))
 	if shown == nil {
 		const gone = "the request has succeeded, but the %s was then removed"
-		return nil, nil, resource.Errorf(resource.ReasonNotFound, gone, schema.Noun(k.name()))
+		return nil, nil, resource.Errorf(resource.ReasonNotFound, gone, schema.Noun(k.Name()))
 	}
 	return schema.Wrap(shown), k.warn(shown), nil
 }
@@ -101,10 +101,10 @@ func (w Write) add(ctx context.Context, k Kind, req Mutation) (id string, err er
 	case *argonv1.CreateResourceRequest:
 		return w.Create(ctx, k, schema.Unwrap(req.GetResource()))
 	case *argonv1.UpdateResourceRequest:
-		return w.Update(ctx, k, schema.Unwrap(req.GetResource()), req.GetUpdateMask().GetPaths()...)
+		return w.update(ctx, k, schema.Unwrap(req.GetResource()), req.GetNewName(), req.GetUpdateMask().GetPaths())
 	}
 	deletion := req.(*argonv1.DeleteResourceRequest)
-	return w.delete(ctx, k, &argonv1.Meta{Name: deletion.GetName(), Revision: deletion.GetRevision()})
+	return w.Delete(ctx, k, &argonv1.Meta{Name: deletion.GetName(), Revision: deletion.GetRevision()})
 }
 
 // addOnce is like add, but adds nothing if a request with the same ID has been committed.

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -33,10 +35,12 @@ func (s Service) GetResource(ctx context.Context, req *argonv1.GetResourceReques
 	if err != nil {
 		return nil, err
 	}
-	shown := k.show(ctx, st, st.Lookup(k.name(), req.GetName()))
+	r := st.Lookup(k.Name(), req.GetName())
+	shown := k.Resource(st, resource.RightsOf(ctx, st), r)
 	if shown == nil {
-		return nil, resource.NotFound(k.name(), req.GetName())
+		return nil, resource.NotFound(k.Name(), req.GetName())
 	}
+	k.inspect(ctx, s.Env, st, r, shown)
 	return &argonv1.GetResourceResponse{Resource: schema.Wrap(shown)}, nil
 }
 
@@ -58,13 +62,14 @@ func (s Service) list(
 	if err != nil {
 		return nil, err
 	}
+	caller := resource.RightsOf(ctx, st)
 	visible := func(from string) iter.Seq[schema.Object] {
 		return func(yield func(schema.Object) bool) {
-			for r := range st.From(k.name(), from) {
+			for r := range st.From(k.Name(), from) {
 				if !resource.HasLabels(r.GetMeta().GetLabels(), req.GetSelector()) {
 					continue
 				}
-				if shown := k.show(ctx, st, r); shown != nil && !yield(shown) {
+				if shown := k.Resource(st, caller, r); shown != nil && !yield(shown) {
 					return
 				}
 			}
@@ -79,8 +84,30 @@ func (s Service) list(
 	return res, err
 }
 
-// WatchResources sends the differences between successive lists. A status can depend on any record, so each change
-// of the catalog costs one list.
+// ListWithSecrets returns all resources of a kind that the caller may see. For a cluster admin they have their secret
+// fields, which may be compared but must never be returned.
+func (s Service) ListWithSecrets(ctx context.Context, kind string) (list []schema.Object, err error) {
+	k, err := s.Kinds.Named(kind)
+	if err != nil {
+		return nil, err
+	}
+	st, err := s.Env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	res, err := s.list(ctx, st, &argonv1.ListResourcesRequest{Kind: kind})
+	for _, wrapped := range res.GetResources() {
+		shown := schema.Unwrap(wrapped)
+		if resource.IsClusterAdmin(ctx, st) {
+			k.reveal(ctx, s.Env, st, st.Lookup(kind, shown.GetMeta().GetName()), shown)
+		}
+		list = append(list, shown)
+	}
+	return list, err
+}
+
+// WatchResources sends the differences between successive lists. A status can depend on any record, so no change of
+// the catalog can be ignored. A watch therefore pauses in proportion to the cost of its last list.
 func (s Service) WatchResources(
 	ctx context.Context, req *argonv1.WatchResourcesRequest, stream resource.Sender[argonv1.WatchResourcesResponse],
 ) error {
@@ -92,7 +119,16 @@ func (s Service) WatchResources(
 	query := &argonv1.ListResourcesRequest{
 		Kind: req.GetKind(), NamePrefix: req.GetNamePrefix(), Selector: req.GetSelector(),
 	}
-	list := func(st *catalog.State) (*argonv1.ListResourcesResponse, error) { return s.list(ctx, st, query) }
+	var next time.Time
+	list := func(st *catalog.State) (*argonv1.ListResourcesResponse, error) {
+		if err := backoff.Sleep(ctx, time.Until(next)); err != nil {
+			return nil, err
+		}
+		start := time.Now()
+		res, err := s.list(ctx, st, query)
+		next = resource.NextScan(start, time.Now())
+		return res, err
+	}
 	var sent []*argonv1.Resource
 	return resource.Watch(ctx, s.Env, list, func(now *argonv1.ListResourcesResponse) error {
 		res := difference(sent, now.GetResources())

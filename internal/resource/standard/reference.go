@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -20,59 +21,86 @@ import (
 // This file keeps references from dangling. A transaction that adds a reference also writes its target. It therefore
 // conflicts with a deletion of the target that has not seen the reference.
 
-// Dangles reports whether the target of a reference is missing.
-func Dangles(st *catalog.State, ref schema.Reference) bool {
-	return !isBuiltIn(ref) && st.Lookup(ref.Kind, ref.Name) == nil
-}
-
-// isBuiltIn reports whether the target of a reference exists even without a record.
-func isBuiltIn(ref schema.Reference) bool {
-	return ref.Kind == catalog.KindProject && ref.Name == record.DefaultProject
-}
-
-// ResolveReferences checks the references that r has and old lacks. old may be nil.
-func (w Write) ResolveReferences(old, r schema.Object) error {
-	var had []schema.Reference
+// ResolveReferences checks the references that r has and old lacks, and gives all of them their stored form. old may
+// be nil.
+func (w Write) ResolveReferences(old, r schema.Object) (err error) {
+	w.State = w.State.InProjectOf(r)
+	known := map[schema.Reference]string{}
 	if old != nil {
-		had = schema.References(old)
-	}
-	for _, ref := range schema.References(r) {
-		if slices.Contains(had, ref) {
-			continue
-		}
-		if target := w.State.Lookup(ref.Kind, ref.Name); target != nil {
-			w.Txn.Touch(target)
-		} else if !isBuiltIn(ref) {
-			return resource.NotFound(ref.Kind, ref.Name)
+		for _, stored := range schema.References(old) {
+			shown := stored
+			shown.Name = w.State.TargetName(stored)
+			known[stored], known[shown] = stored.Name, stored.Name
 		}
 	}
-	return nil
+	schema.RewriteReferences(r, func(ref schema.Reference) string {
+		stored, ok := known[ref]
+		if !ok && err == nil {
+			stored, err = w.resolve(ref)
+		}
+		return stored
+	})
+	return err
+}
+
+// resolve returns the stored form of a new reference.
+func (w Write) resolve(ref schema.Reference) (string, error) {
+	target, mayDangle := w.State.Target(ref), ref.OnDelete == argonv1.OnDelete_ON_DELETE_KEEP
+	switch {
+	case target == nil && mayDangle && w.Restoring:
+		return ref.Name, nil
+	case target == nil:
+		return "", resource.NotFound(ref.Kind, ref.Name)
+	case !mayDangle && target.GetMeta().GetRevision() != 0: // A record that is not stored yet cannot be deleted.
+		w.Txn.Touch(target)
+	}
+	if ref.ByID {
+		return target.GetMeta().GetId(), nil
+	}
+	return ref.Name, nil
 }
 
 // ReleaseReferences prepares the deletion of a record. It drops the references that are declared to go with their
 // target, and returns an error that lists the resources which still need the record.
-func (w Write) ReleaseReferences(ctx context.Context, kind, name string) error {
-	required := schema.Reference{Kind: kind, Name: name}
-	dropped := schema.Reference{Kind: kind, Name: name, OnDelete: argonv1.OnDelete_ON_DELETE_DROP}
-	users := map[string][]string{}
-	for userKind, user := range w.State.Referrers(kind, name) {
+func (w Write) ReleaseReferences(ctx context.Context, kind string, target *argonv1.Meta) error {
+	with := func(policy argonv1.OnDelete) func(schema.Reference) bool {
+		return func(ref schema.Reference) bool {
+			return ref.Kind == kind && ref.OnDelete == policy && (ref.Name == target.GetName() || ref.Name == target.GetId())
+		}
+	}
+	required, dropped := with(argonv1.OnDelete_ON_DELETE_UNSPECIFIED), with(argonv1.OnDelete_ON_DELETE_DROP)
+	users := map[string][]schema.Object{}
+	for userKind, user := range w.State.Referrers(kind, target) {
 		switch refs := schema.References(user); {
-		case slices.Contains(refs, required):
-			users[userKind] = append(users[userKind], record.QualifiedName(user))
-		case slices.Contains(refs, dropped):
+		case slices.ContainsFunc(refs, required):
+			users[userKind] = append(users[userKind], user)
+		case slices.ContainsFunc(refs, dropped):
 			next := proto.CloneOf(user)
-			schema.DropReferences(next, func(ref schema.Reference) bool { return ref == dropped })
+			schema.DropReferences(next, dropped)
+			next.GetMeta().Generation++
 			w.put(ctx, user, next)
 		}
 	}
 	if len(users) == 0 {
 		return nil
 	}
-	var lists []string
-	for _, userKind := range slices.Sorted(maps.Keys(users)) {
-		lists = append(lists, describe.Names(schema.Noun(userKind), users[userKind]))
-	}
 	err := fmt.Errorf("%s %s is used by %s, which must be changed or removed first",
-		schema.Noun(kind), name, strings.Join(lists, " and "))
-	return resource.NewError(&argonv1.ErrorDetail{Reason: resource.ReasonInUse, Kind: kind, Name: name}, err)
+		schema.Noun(kind), target.GetName(), w.describeUsers(resource.RightsOf(ctx, w.State), users))
+	return resource.NewError(&argonv1.ErrorDetail{Reason: resource.ReasonInUse, Kind: kind, Name: target.GetName()}, err)
+}
+
+// describeUsers lists records by kind. It names none if the caller may not read them all (A2).
+func (w Write) describeUsers(caller authz.Rights, users map[string][]schema.Object) string {
+	var lists []string
+	for _, kind := range slices.Sorted(maps.Keys(users)) {
+		var names []string
+		for _, r := range users[kind] {
+			if isOwn := catalog.OwnedByProjects(kind) && w.State.Owns(r); !isOwn && caller.Cluster == authz.None {
+				return "resources outside the project"
+			}
+			names = append(names, record.QualifiedName(r))
+		}
+		lists = append(lists, describe.Names(schema.Noun(kind), names))
+	}
+	return strings.Join(lists, " and ")
 }

@@ -28,14 +28,15 @@ func Validate(k Kind, r schema.Object) error {
 	return k.validate(r)
 }
 
-// describeViolation adds the example of a top-level field to the message, because a pattern alone is hard to read.
+// describeViolation adds the field's example to the message, because a pattern alone is hard to read.
 func describeViolation(spec proto.Message, v *protovalidate.Violation) string {
-	path := v.Proto.GetField().GetElements()
-	if len(path) != 1 || !path[0].HasFieldNumber() { // A oneof has no number.
-		return v.String()
+	var rules *validate.FieldRules
+	parent := spec.ProtoReflect().Descriptor()
+	for _, element := range v.Proto.GetField().GetElements() {
+		if field := parent.Fields().ByTextName(element.GetFieldName()); field != nil { // The last may be a oneof.
+			parent, rules = field.Message(), proto.GetExtension(field.Options(), validate.E_Field).(*validate.FieldRules)
+		}
 	}
-	field := spec.ProtoReflect().Descriptor().Fields().ByTextName(path[0].GetFieldName())
-	rules := proto.GetExtension(field.Options(), validate.E_Field).(*validate.FieldRules)
 	if examples := cmp.Or(rules.GetRepeated().GetItems(), rules).GetString().GetExample(); len(examples) > 0 {
 		return fmt.Sprintf("%s (want a value such as %s)", v, examples[0])
 	}

@@ -21,22 +21,36 @@ type Write struct {
 	Env   *resource.Env
 	State *catalog.State
 	Txn   *catalog.Txn
+	// Restoring accepts missing targets in the references that may outlive their targets anyway.
+	Restoring bool
+}
+
+// Create is like Write.Create, in a transaction of its own.
+func Create(ctx context.Context, env *resource.Env, k Kind, from schema.Object) error {
+	return env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		_, err := Write{Env: env, State: st, Txn: txn}.Create(ctx, k, from)
+		return err
+	})
+}
+
+// Delete is like Write.Delete, in a transaction of its own.
+func Delete(ctx context.Context, env *resource.Env, k Kind, name string) error {
+	return env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		_, err := Write{Env: env, State: st, Txn: txn}.Delete(ctx, k, &argonv1.Meta{Name: name})
+		return err
+	})
 }
 
 // Create adds a record with the name and the writable fields of from, which is a resource or a record.
 func (w Write) Create(ctx context.Context, k Kind, from schema.Object) (id string, err error) {
 	name := from.GetMeta().GetName()
-	if err := resource.CheckName(k.name(), name); err != nil {
+	if err := w.checkNewName(k, name); err != nil {
 		return "", err
 	}
-	if w.State.Lookup(k.name(), name) != nil {
-		return "", resource.AlreadyExists(k.name(), name)
-	}
-	r := w.State.NewRecord(k.name(), name)
+	r := w.State.NewRecord(k.Name(), name)
 	if err := w.prepare(ctx, k, nil, r, from, schema.Writable()); err != nil {
 		return "", err
 	}
-	r.GetMeta().Generation = 1
 	w.Txn.CreateUnchecked(r)
 	return r.GetMeta().GetId(), k.admit(w)
 }
@@ -44,15 +58,26 @@ func (w Write) Create(ctx context.Context, k Kind, from schema.Object) (id strin
 // Update copies the fields at the given paths to the record that has the name of from. Without paths, it copies the
 // populated fields.
 func (w Write) Update(ctx context.Context, k Kind, from schema.Object, paths ...string) (id string, err error) {
+	return w.update(ctx, k, from, "", paths)
+}
+
+// update also renames the record, unless newName is empty.
+func (w Write) update(ctx context.Context, k Kind, from schema.Object, newName string, paths []string) (string, error) {
 	old, err := w.find(k, from.GetMeta())
 	if err != nil {
 		return "", err
+	}
+	if isDeleting(old) {
+		return "", errDeleting(k, old)
 	}
 	if len(paths) == 0 {
 		outputOnly := func(path string) bool { return !schema.IsWritable(path) }
 		paths = slices.DeleteFunc(schema.PopulatedPaths(from.ProtoReflect(), ""), outputOnly)
 	}
 	r := proto.CloneOf(old)
+	if err := w.rename(k, r, newName); err != nil {
+		return "", err
+	}
 	if err := w.prepare(ctx, k, old, r, from, paths); err != nil {
 		return "", err
 	}
@@ -60,19 +85,30 @@ func (w Write) Update(ctx context.Context, k Kind, from schema.Object, paths ...
 	return r.GetMeta().GetId(), k.admit(w)
 }
 
-// delete deletes the record that meta names.
-func (w Write) delete(ctx context.Context, k Kind, meta *argonv1.Meta) (id string, err error) {
+// Delete deletes the record that meta names, or begins its cleanup.
+func (w Write) Delete(ctx context.Context, k Kind, meta *argonv1.Meta) (id string, err error) {
 	old, err := w.find(k, meta)
 	if err != nil {
 		return "", err
 	}
-	if err := resource.CheckUnprotected(k.name(), old.GetMeta()); err != nil {
+	if isDeleting(old) {
+		return old.GetMeta().GetId(), nil
+	}
+	if err := resource.CheckUnprotected(k.Name(), old.GetMeta()); err != nil {
 		return "", err
 	}
-	if err := w.ReleaseReferences(ctx, k.name(), meta.GetName()); err != nil {
+	r := proto.CloneOf(old)
+	if err := k.delete(ctx, w, r); err != nil {
 		return "", err
 	}
-	w.Txn.Delete(old)
+	if err := w.ReleaseReferences(ctx, k.Name(), old.GetMeta()); err != nil {
+		return "", err
+	}
+	if isDeleting(r) {
+		w.put(ctx, old, r)
+	} else {
+		w.Txn.Delete(old)
+	}
 	return old.GetMeta().GetId(), k.admit(w)
 }
 
@@ -81,7 +117,10 @@ func (w Write) prepare(ctx context.Context, k Kind, old, r, from schema.Object, 
 	if err := merge(r, from, paths); err != nil {
 		return invalid(k, r, err)
 	}
-	if err := k.setDefaults(ctx, w.State, r); err != nil {
+	if old != nil {
+		keepOmitted(old, r, paths)
+	}
+	if err := k.complete(ctx, w, old, r); err != nil {
 		return err
 	}
 	if err := Validate(k, r); err != nil {
@@ -90,20 +129,58 @@ func (w Write) prepare(ctx context.Context, k Kind, old, r, from schema.Object, 
 	if err := w.ResolveReferences(old, r); err != nil {
 		return err
 	}
+	for _, f := range schema.Fields(r, schema.IsImmutable) {
+		if old != nil && !f.Equal(old, r) {
+			return invalid(k, r, fmt.Errorf("%s cannot be changed: create another %s", f.Path, schema.Noun(k.Name())))
+		}
+	}
+	if old == nil || !proto.Equal(schema.Spec(old), schema.Spec(r)) { // The plan may move a new secret out of the spec.
+		r.GetMeta().Generation++
+	}
 	return k.plan(ctx, w, old, r)
+}
+
+// keepOmitted restores the values that a client could not read or did not choose, unless the mask names them.
+func keepOmitted(old, r schema.Object, paths []string) {
+	for _, f := range append(schema.Fields(r, schema.IsSecret), schema.Fields(r, schema.IsComputed)...) {
+		if !slices.Contains(paths, f.Path) {
+			f.Inherit(r, old)
+		}
+	}
+}
+
+func (w Write) checkNewName(k Kind, name string) error {
+	switch other := w.State.Lookup(k.Name(), name); {
+	case isDeleting(other):
+		return errDeleting(k, other)
+	case other != nil:
+		return resource.AlreadyExists(k.Name(), name)
+	}
+	return resource.CheckName(k.Name(), name)
+}
+
+func (w Write) rename(k Kind, r schema.Object, name string) error {
+	switch {
+	case name == "" || name == r.GetMeta().GetName():
+		return nil
+	case !schema.Kind(k.Name()).GetRenamable():
+		return invalid(k, r, errors.New("the name cannot be changed"))
+	}
+	r.GetMeta().Name = name
+	return w.checkNewName(k, name)
 }
 
 // find returns the record that meta names. It checks the ID and the revision, if meta has them.
 func (w Write) find(k Kind, meta *argonv1.Meta) (schema.Object, error) {
-	r := w.State.Lookup(k.name(), meta.GetName())
-	if r == nil {
-		return nil, resource.NotFound(k.name(), meta.GetName())
+	r := w.State.Lookup(k.Name(), meta.GetName())
+	if r == nil || catalog.OwnedByProjects(k.Name()) && !w.State.Owns(r) {
+		return nil, resource.NotFound(k.Name(), meta.GetName())
 	}
 	if id := meta.GetId(); id != "" && id != r.GetMeta().GetId() || meta.GetRevision() > w.State.Revision {
-		is := resource.Object{Kind: k.name(), Name: meta.GetName()}
+		is := resource.Object{Kind: k.Name(), Name: meta.GetName()}
 		return nil, resource.Errorf(resource.ReasonConflict, "%s has another ID or revision: reload it and try again", is)
 	}
-	return r, resource.CheckRevision(k.name(), r.GetMeta(), meta)
+	return r, resource.CheckRevision(k.Name(), r.GetMeta(), meta)
 }
 
 // merge copies the fields at the given paths to a record.
@@ -127,13 +204,24 @@ func (w Write) put(ctx context.Context, old, r schema.Object) {
 	if proto.Equal(old, r) {
 		return // The revisions that other clients hold stay valid.
 	}
-	if !proto.Equal(schema.Spec(old), schema.Spec(r)) {
-		r.GetMeta().Generation++
-	}
 	w.Env.SetChangedBy(ctx, w.State, r.GetMeta())
-	w.Txn.PutUnchecked(r)
+	w.Txn.PutUnchecked(r, old)
 }
 
 func invalid(k Kind, r schema.Object, err error) error {
-	return resource.Invalidf("%s %s: %w", schema.Noun(k.name()), r.GetMeta().GetName(), err)
+	name := r.GetMeta().GetName()
+	err = fmt.Errorf("%s %s: %w", schema.Noun(k.Name()), name, err)
+	return resource.NewError(&argonv1.ErrorDetail{Reason: resource.ReasonInvalid, Kind: k.Name(), Name: name}, err)
+}
+
+// isDeleting reports whether a record remains only for its cleanup. r may be nil.
+func isDeleting(r schema.Object) bool {
+	pending, ok := r.(interface{ GetRemoving() bool })
+	return ok && pending.GetRemoving()
+}
+
+func errDeleting(k Kind, r schema.Object) error {
+	is := resource.Object{Kind: k.Name(), Name: r.GetMeta().GetName()}
+	return resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", is).
+		Suggest(resource.Remedy(resource.ActionShow, is.Kind, is.Name))
 }

@@ -44,8 +44,7 @@ func (s Service) CreateStore(ctx context.Context, req *argonv1.CreateStoreReques
 	}
 	store.Ceph.KeySecret = cmp.Or(store.GetCeph().GetKeySecret(), "store-"+strings.ToLower(store.GetMeta().GetId()))
 	st, err = s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		// Writing a common record makes concurrent creations conflict.
-		txn.Create(proto.CloneOf(store)).Put(proto.CloneOf(resource.OldestServer(st)))
+		txn.Create(proto.CloneOf(store)).Serialize(st.Revision)
 		return cmp.Or(checkConflicts(st, req), checkPoolUnused(st, store), s.putKey(ctx, st, txn, store.GetCeph().GetKeySecret(), key))
 	})
 	if err != nil {

@@ -177,7 +177,7 @@ func (s Service) RemoveStore(ctx context.Context, req *argonv1.RemoveStoreReques
 			return err
 		}
 		next := proto.CloneOf(old)
-		resource.GuardAppSpecs(st, txn)
+		txn.Serialize(st.Revision) // An app may be starting to use the store.
 		id, next.Removing = next.GetMeta().GetId(), true
 		if d := next.GetDeployment(); d != nil {
 			cephrecord.DropCephServers(d, func(serverID string) bool { return !st.Leases.Has(serverID) })

@@ -10,19 +10,8 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
 )
-
-const (
-	// restFactor is the ratio of idle time to work for a computation that scans the catalog.
-	restFactor = 50
-	// maxRest bounds the age of a figure that only a scan refreshes.
-	maxRest = 10 * time.Second
-)
-
-// restUntil returns the earliest time at which to repeat a scan that ran from start to end.
-func restUntil(start, end time.Time) time.Time {
-	return end.Add(min(restFactor*end.Sub(start), maxRest))
-}
 
 // differ computes the objects that one client lacks. It performs no I/O.
 //
@@ -95,7 +84,7 @@ func (d *differ) scan(res *response, sent *sentKind, src source) {
 	for id := range missing {
 		d.update(res, sent, id, nil)
 	}
-	sent.stale, sent.nextScan = false, restUntil(start, d.now())
+	sent.stale, sent.nextScan = false, resource.NextScan(start, d.now())
 }
 
 // update adds an object to res unless the client already has it. A nil object is a removal.

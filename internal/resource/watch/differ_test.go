@@ -9,10 +9,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
 
@@ -51,7 +53,7 @@ func wantIDs(t *testing.T, res *response, want string) {
 func TestTenantSeesOnlyItsProject(t *testing.T) {
 	st := catalog.NewState()
 	st.Projects.Put("red", &argonv1.Project{Meta: &argonv1.Meta{Id: "red", Name: "red"}, Spec: &argonv1.ProjectSpec{NetworkIds: []string{"lan"}}})
-	st.Networks.Put("lan", &argonv1.Network{Meta: &argonv1.Meta{Id: "lan", Name: "lan"}})
+	st.Networks.Put("lan", &catalogv1.Network{Meta: &argonv1.Meta{Id: "lan", Name: "lan"}})
 	putMachine(st, "red", "mine")
 	putMachine(st, "blue", "x")
 	other := &argonv1.Meta{Id: "x", Name: "x", Project: "blue"}
@@ -59,9 +61,9 @@ func TestTenantSeesOnlyItsProject(t *testing.T) {
 	st.Volumes.Put("x", &argonv1.Volume{Meta: other})
 	st.Images.Put("x", &argonv1.Image{Meta: other})
 	st.Checkpoints.Put("x", &argonv1.Checkpoint{Meta: other})
-	st.Networks.Put("x", &argonv1.Network{Meta: other})
-	st.FloatingIPs.Put("x", &argonv1.FloatingIP{Meta: other})
-	st.Firewall.Put("x", &argonv1.FirewallRule{Meta: other})
+	st.Networks.Put("x", &catalogv1.Network{Meta: other})
+	st.FloatingIPs.Put("x", &catalogv1.FloatingIP{Meta: other})
+	st.Firewall.Put("x", &catalogv1.FirewallRule{Meta: other})
 	st.Secrets.Put("x", &argonv1.Secret{Meta: other})
 	st.Tasks.Put("x", &argonv1.Task{Meta: other, InProject: true})
 	d, rights := newDiffer(new(slowClock).now), authz.Rights{Projects: map[string]authz.Role{"red": authz.Viewer}}
@@ -88,7 +90,7 @@ func TestDependentsPrecedeTotals(t *testing.T) {
 	st = st.Clone()
 	st.Volumes.Put("v", &argonv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "disk"}, SizeBytes: 1 << 30, DesiredReplicas: 1})
 	wantIDs(t, d.diff(newViewer(st, rights), changed(catalog.KindVolume, "v")), "v web")
-	clock.Time = clock.Add(maxRest)
+	clock.Time = clock.Add(resource.MaxScanInterval)
 	wantIDs(t, d.diff(newViewer(st, rights), catalog.Changes{}), "default")
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -16,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/access"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
 	"github.com/argon-cluster/argon/internal/resource/apps"
+	"github.com/argon-cluster/argon/internal/resource/firewall"
 	"github.com/argon-cluster/argon/internal/resource/images"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
@@ -157,18 +159,20 @@ func checkpointObject(v *viewer, r *argonv1.Checkpoint) *object {
 	return &object{View: &argonv1.WatchedObject_Checkpoint{Checkpoint: machines.CheckpointView(v.stateFor(r), r)}}
 }
 
-func floatingIPObject(v *viewer, r *argonv1.FloatingIP) *object {
+func floatingIPObject(v *viewer, r *catalogv1.FloatingIP) *object {
 	if !v.reads(r) {
 		return nil
 	}
-	return &object{View: &argonv1.WatchedObject_FloatingIp{FloatingIp: networks.FloatingIPView(v.stateFor(r), r)}}
+	view := networks.FloatingIPKind().Resource(v.stateFor(r), v.rights, r).(*argonv1.FloatingIP)
+	return &object{View: &argonv1.WatchedObject_FloatingIp{FloatingIp: view}}
 }
 
-func ruleObject(v *viewer, r *argonv1.FirewallRule) *object {
+func ruleObject(v *viewer, r *catalogv1.FirewallRule) *object {
 	if !v.reads(r) {
 		return nil
 	}
-	return &object{View: &argonv1.WatchedObject_FirewallRule{FirewallRule: networks.RuleView(v.stateFor(r), r)}}
+	view := firewall.Kind().Resource(v.stateFor(r), v.rights, r).(*argonv1.FirewallRule)
+	return &object{View: &argonv1.WatchedObject_FirewallRule{FirewallRule: view}}
 }
 
 func secretObject(v *viewer, r *argonv1.Secret) *object {
@@ -193,7 +197,7 @@ func appObject(v *viewer, r *argonv1.App) *object {
 	return &object{View: &argonv1.WatchedObject_App{App: view}}
 }
 
-func networkObject(v *viewer, r *argonv1.Network) *object {
+func networkObject(v *viewer, r *catalogv1.Network) *object {
 	st := v.stateFor(r)
 	if !v.reads(r) {
 		project, ok := v.grantee(r)
@@ -202,11 +206,12 @@ func networkObject(v *viewer, r *argonv1.Network) *object {
 		}
 		st = v.st.In(project)
 	}
-	return &object{View: &argonv1.WatchedObject_Network{Network: networks.NetworkView(st, r)}}
+	view := networks.Kind().Resource(st, v.rights, r).(*argonv1.Network)
+	return &object{View: &argonv1.WatchedObject_Network{Network: view}}
 }
 
 // grantee returns a project of the caller that has been granted the use of a bridged network.
-func (v *viewer) grantee(n *argonv1.Network) (project string, ok bool) {
+func (v *viewer) grantee(n *catalogv1.Network) (project string, ok bool) {
 	for _, key := range slices.Sorted(maps.Keys(v.rights.Projects)) {
 		if slices.Contains(v.st.ProjectByKey(key).GetSpec().GetNetworkIds(), n.GetMeta().GetId()) {
 			return key, true

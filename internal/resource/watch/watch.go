@@ -114,7 +114,7 @@ func (w Watcher) followStatus(ctx context.Context, last *argonv1.StatusResponse,
 		}
 		changed, read = w.Env.View.Changed(), time.Now()
 		status, err := w.status(ctx)
-		rested = restUntil(read, time.Now())
+		rested = resource.NextScan(read, time.Now())
 		if err == nil && !proto.Equal(status, last) && deliver(ctx, out, status) == nil {
 			last = status
 		}

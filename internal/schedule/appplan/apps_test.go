@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -40,7 +41,7 @@ func testState(t *testing.T) *catalog.State {
 	st := catalog.NewState()
 	st.Servers.Put("a", parse[argonv1.Server](t, `meta {id: "a" name: "a"} zone: "east" roles: [ROLE_COMPUTE, ROLE_STORE, ROLE_VOTE] capabilities: CAPABILITY_CONTAINERS`))
 	st.Servers.Put("b", parse[argonv1.Server](t, `meta {id: "b" name: "b" labels {key: "disk" value: "fast"}} zone: "west" roles: [ROLE_COMPUTE, ROLE_STORE, ROLE_VOTE] capabilities: CAPABILITY_CONTAINERS`))
-	st.Networks.Put("n", parse[argonv1.Network](t, `meta {id: "n" name: "default"} spec {overlay {subnets: "10.7.0.0/24"}}`))
+	st.Networks.Put("n", parse[catalogv1.Network](t, `meta {id: "n" name: "default"} spec {overlay {subnets: "10.7.0.0/24"}}`))
 	st.Volumes.Put("v1", parse[argonv1.Volume](t, `meta {id: "v1" name: "data-1"} store: VOLUME_STORE_LOCAL replicas {server_id: "b"}`))
 	st.Volumes.Put("v2", parse[argonv1.Volume](t, `meta {id: "v2" name: "data-2"}`))
 	st.Machines.Put("m", parse[argonv1.Machine](t, `meta {id: "m" name: "other"} spec {volume_ids: "v2"}`))

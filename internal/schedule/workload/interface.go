@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
@@ -59,7 +60,7 @@ func derivedMAC(machineID string, place int) string {
 // FreeAddress returns a free IP address for a machine in a network's subnet. Repeated calls return
 // the same address, unless another machine has taken that address. It returns ipam.ErrExhausted if
 // no address is free.
-func FreeAddress(st *catalog.State, n *argonv1.Network, p netip.Prefix, m *argonv1.Machine) (netip.Addr, error) {
+func FreeAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, m *argonv1.Machine) (netip.Addr, error) {
 	machineID := m.GetMeta().GetId()
 	taken := func(a netip.Addr) bool {
 		for other := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -91,7 +92,7 @@ func TestPlaceRequiresNetworkSupport(t *testing.T) {
 	refused(t, CanReceive(f.Relink(), m, "a"), "in a network")
 
 	record.SetCapability(f.Servers.Get("a"), record.CapNetworks, true)
-	f.Networks.Put("shop", &argonv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}})
+	f.Networks.Put("shop", &catalogv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}})
 	_, err = Place(f.ledger(), m)
 	refused(t, err, "bridge br0")
 	f.Servers.Get("a").Bridges = []string{"br0"}

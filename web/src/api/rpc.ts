@@ -7,8 +7,6 @@ import { CheckpointService } from "@/gen/argon/v1/checkpoint_service_pb";
 import { ClusterService } from "@/gen/argon/v1/cluster_service_pb";
 import { DevicePoolService } from "@/gen/argon/v1/device_pool_pb";
 import { EventService } from "@/gen/argon/v1/event_service_pb";
-import { FirewallService } from "@/gen/argon/v1/firewall_service_pb";
-import { FloatingIPService } from "@/gen/argon/v1/floating_ip_service_pb";
 import { ImageService } from "@/gen/argon/v1/image_service_pb";
 import { MachineService } from "@/gen/argon/v1/machine_service_pb";
 import { MetricsService } from "@/gen/argon/v1/metrics_service_pb";
@@ -35,8 +33,6 @@ export const rpc = {
   cluster: ClusterService.method,
   devicePool: DevicePoolService.method,
   event: EventService.method,
-  firewall: FirewallService.method,
-  floatingIp: FloatingIPService.method,
   image: ImageService.method,
   machine: MachineService.method,
   metrics: MetricsService.method,

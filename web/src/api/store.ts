@@ -7,12 +7,12 @@ import { type AppView } from "@/gen/argon/v1/app_service_pb";
 import { type CheckpointView } from "@/gen/argon/v1/checkpoint_service_pb";
 import { type StatusResponse } from "@/gen/argon/v1/cluster_service_pb";
 import { type Event as ClusterEvent } from "@/gen/argon/v1/event_pb";
-import { type FirewallRuleView } from "@/gen/argon/v1/firewall_service_pb";
-import { type FloatingIPView } from "@/gen/argon/v1/floating_ip_service_pb";
+import { type FirewallRule } from "@/gen/argon/v1/firewall_pb";
+import { type FloatingIP } from "@/gen/argon/v1/floating_ip_pb";
 import { type Image } from "@/gen/argon/v1/image_pb";
 import { type MachineView } from "@/gen/argon/v1/machine_service_pb";
 import { type Meta } from "@/gen/argon/v1/meta_pb";
-import { type NetworkView } from "@/gen/argon/v1/network_service_pb";
+import { type Network } from "@/gen/argon/v1/network_pb";
 import { type SecretView } from "@/gen/argon/v1/secret_service_pb";
 import { type ServerView } from "@/gen/argon/v1/server_service_pb";
 import { type ShareView } from "@/gen/argon/v1/share_service_pb";
@@ -112,9 +112,9 @@ export const live = {
   volume: new Collection("volume", (v: VolumeView) => v.volume),
   image: new Collection("image", (v: Image) => v),
   checkpoint: new Collection("checkpoint", (v: CheckpointView) => v.checkpoint),
-  network: new Collection("network", (v: NetworkView) => v.network),
-  floatingIp: new Collection("floating-ip", (v: FloatingIPView) => v.floatingIp),
-  firewallRule: new Collection("firewall-rule", (v: FirewallRuleView) => v.rule),
+  network: new Collection("network", (v: Network) => v),
+  floatingIp: new Collection("floating-ip", (v: FloatingIP) => v),
+  firewallRule: new Collection("firewall-rule", (v: FirewallRule) => v),
   secret: new Collection("secret", (v: SecretView) => v.secret),
   server: new Collection("server", (v: ServerView) => v.server),
   store: new Collection("store", (v: StoreView) => v.store),

@@ -2,6 +2,8 @@ import { getOption, type MessageInitShape } from "@bufbuild/protobuf";
 import { type ComponentChildren } from "preact";
 import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
+import { type Meta } from "@/gen/argon/v1/meta_pb";
+import { AccessScope } from "@/gen/argon/v1/permission_pb";
 import { type Resource, ResourceSchema } from "@/gen/argon/v1/resource_service_pb";
 import { kind as kindOption } from "@/gen/argon/v1/rules_pb";
 import { action, type Field, nameField, on, removal, type Values } from "@/lib/action";
@@ -15,8 +17,12 @@ type Inits = { [K in Case]: Extract<ResourceInit["kind"], { case: K }>["value"] 
 interface Form<K extends Case> {
   /** The CLI's command group, such as "device-pool". */
   command: string;
-  /** Returns the form's fields, each named by its path in the spec. */
+/** The name of the kind in titles, if it differs from the command. */
+noun?: string;
+  /** Returns the form's fields, named by their paths in the spec if they can be edited. */
   fields(spec?: Kinds[K]["spec"]): Record<string, Field>;
+  /** Returns the flags of the create command that do not follow from a single field. */
+  createFlags?(values: Values): string[];
   spec(values: Values): Inits[K]["spec"];
 }
 
@@ -26,8 +32,23 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
   const reading = <M>(method: M) => ({ ...method, requires: read });
   const writing = <M>(method: M) => ({ ...method, requires: write });
   const list = reading(rpc.resource.listResources);
-  const wrap = (meta: { name: string; revision?: bigint }, values: Values) =>
-    ({ kind: { case: field, value: { meta, spec: form.spec(values) } } }) as ResourceInit;
+  const wrap = (meta: { name: string; revision?: bigint }, spec: Inits[K]["spec"]) =>
+    ({ kind: { case: field, value: { meta, spec } } }) as ResourceInit;
+  const subject = (meta: Meta) => ({
+    ...pinned(kind, meta),
+    project: write?.scope === AccessScope.PROJECT ? meta.project || "default" : undefined,
+  });
+  const update = (meta: Meta, label: string, fields: Record<string, Field>, spec: Form<K>["spec"], flags?: Form<K>["createFlags"]) =>
+    action(writing(rpc.resource.updateResource), {
+      ...on(subject(meta), label, `${form.command} set`),
+      edit: true,
+      command: (v) => [...form.command.split(" "), "set", meta.name, ...(flags?.(v) ?? [])],
+      fields,
+      request: (v, { changed }) => ({
+        resource: wrap(meta, spec(v)),
+        updateMask: { paths: changed.map((path) => `spec.${path}`) },
+      }),
+    });
   return {
     useList(refreshMs?: number) {
       const { data, error } = useQuery(list, { kind }, { refreshMs });
@@ -36,7 +57,7 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
     show: ({ meta }: Kinds[K], label: string, render: (current: Kinds[K]) => ComponentChildren) =>
       meta &&
       action(reading(rpc.resource.getResource), {
-        ...on(pinned(kind, meta), label, `${form.command} show`),
+        ...on(subject(meta), label, `${form.command} show`),
         immediate: true,
         request: () => ({ kind, name: meta.name }),
         done: (r) => render(r.resource?.kind.value as Kinds[K]),
@@ -44,26 +65,19 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
     create: (label: string) =>
       action(writing(rpc.resource.createResource), {
         label,
-        command: (v) => [...form.command.split(" "), "create", v.name || "NAME"],
+        command: (v) => [...form.command.split(" "), "create", v.name || "NAME", ...(form.createFlags?.(v) ?? [])],
         fields: { name: nameField, ...form.fields() },
-        request: (v) => ({ resource: wrap({ name: v.name }, v) }),
+        request: (v) => ({ resource: wrap({ name: v.name }, form.spec(v)) }),
       }),
-    edit: ({ meta, spec }: Kinds[K], moreFlags: (values: Values) => string[] = () => []) =>
-      meta &&
-      action(writing(rpc.resource.updateResource), {
-        ...on(pinned(kind, meta), "Edit", `${form.command} set`),
-        edit: true,
-        command: (v) => [...form.command.split(" "), "set", meta.name, ...moreFlags(v)],
-        fields: form.fields(spec),
-        request: (v, { changed }) => ({
-          resource: wrap(meta, v),
-          updateMask: { paths: changed.map((path) => `spec.${path}`) },
-        }),
-      }),
+    /** Changes only the given fields. */
+    update,
+    edit: ({ meta, spec }: Kinds[K], moreFlags?: (values: Values) => string[]) =>
+      meta && update(meta, "Edit", form.fields(spec), form.spec, moreFlags),
     remove: ({ meta }: Kinds[K], danger: string) =>
       meta &&
       action(writing(rpc.resource.deleteResource), {
-        ...removal(pinned(kind, meta), form.command, danger),
+        ...removal(subject(meta), form.command, danger),
+title: `Remove ${form.noun ?? form.command} ${meta.name}`,
         request: () => ({ kind, name: meta.name }),
       }),
   };

@@ -1,10 +1,10 @@
-import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { clusterStatus, serverName } from "@/api/store";
 import { type Notifier } from "@/gen/argon/v1/notifier_service_pb";
-import { action, nameField, on, removal, type Values } from "@/lib/action";
+import { action, on, type Values } from "@/lib/action";
 import { useQuery } from "@/lib/hooks";
 import { commaList } from "@/lib/parse";
+import { resourceKind } from "@/lib/resource";
 import { DevicePools } from "@/pages/servers/devices";
 import { col } from "@/ui/columns";
 import { Facts, Failure, Notices, serverLink, Time } from "@/ui/display";
@@ -107,56 +107,32 @@ function SingleSignOn() {
 
 const byEmail = (v: Values) => v.kind === "email";
 
-const createNotifier = () =>
-  action(rpc.notifier.createNotifier, {
-    label: "Create notifier",
-    command: (v) => ["notifier", "create", v.name || "NAME", ...(v.secret ? ["--secret-file", "FILE"] : [])],
-    fields: {
-      name: nameField,
+const notifiers = resourceKind("notifier", {
+command: "notifier", createFlags: (v) => (v.secret ? ["--secret-file", "FILE"] : []), fields: () => ({
       kind: { label: "Type", required: true, options: ["webhook", "email"] },
       url: { label: "URL", flag: "webhook", required: true, when: (v) => !byEmail(v) },
       smtp: { label: "SMTP server", flag: "smtp", placeholder: "HOST:PORT", required: true, when: byEmail },
       from: { label: "Sender", flag: "from", required: true, when: byEmail },
       to: { label: "Recipients", flag: "to", required: true, when: byEmail },
       user: { label: "SMTP user", flag: "smtp-user", when: byEmail },
-      secret: { label: "Password or bearer token", type: "password" },
-    },
-    request: (v) => ({
-      name: v.name,
-      secret: v.secret || undefined,
-      spec: { webhookUrl: v.url, smtpServer: v.smtp, smtpUser: v.user, from: v.from, to: commaList(v.to) },
-    }),
-  });
+      secret: { label: "Password or bearer token", type: "password" },}), spec: (v) => ({ webhookUrl: v.url, smtpServer: v.smtp, smtpUser: v.user, from: v.from, to: commaList(v.to) , secret: v.secret || undefined})});
 
 function Notifiers() {
-  const { data, error } = useQuery(rpc.notifier.listNotifiers, {}, { refreshMs: 15_000 });
+  const { rows, error } = notifiers.useList(15_000);
   return (
-    <Card title="Notifiers" actions={[createNotifier()]}>
+    <Card title="Notifiers" actions={[notifiers.create("Create notifier")]}>
       <Failure error={error} />
       <Table<Notifier>
         label="notifiers"
-        rows={data?.notifiers}
+        rows={rows}
         columns={[
           col.text("Name", (n) => n.meta?.name),
-          col.text("Destination", (n) => n.spec?.webhookUrl || n.spec?.to.join(", ")),
-          col.text("Open incidents", (n) => n.openIncidents.length),
-          col.time("Last sent", (n) => n.lastSent),
-          col.text("Problem", (n) => n.problem),
+          col.text("Destination", (n) => n.status?.webhook || n.spec?.to.join(", ")),
+          col.text("Open incidents", (n) => n.status?.openIncidents.length),
+          col.time("Last sent", (n) => n.status?.lastSent),
+          col.text("Problem", (n) => n.status?.problem),
         ]}
-        menu={({ meta }) =>
-          meta
-            ? [
-                action(rpc.notifier.testNotifier, {
-                  ...on(meta, "Send test message", "notifier test"),
-                  immediate: true,
-                }),
-                action(
-                  rpc.notifier.removeNotifier,
-                  removal(pinned("notifier", meta), "notifier", "Warnings are no longer sent to this destination."),
-                ),
-              ]
-            : []
-        }
+        menu={(n) => [n.meta && action(rpc.notifier.testNotifier, { ...on(n.meta, "Send test message", "notifier test"), immediate: true }), notifiers.remove(n, "Warnings are no longer sent to this destination.")]}
       />
     </Card>
   );

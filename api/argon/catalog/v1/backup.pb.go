@@ -37,21 +37,21 @@ type BackupDefinition struct {
 	Volumes  []*v1.Volume    `protobuf:"bytes,5,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	Images   []*v1.Image     `protobuf:"bytes,6,rep,name=images,proto3" json:"images,omitempty"`
 	Secrets  []*BackupSecret `protobuf:"bytes,7,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	Networks []*v1.Network   `protobuf:"bytes,8,rep,name=networks,proto3" json:"networks,omitempty"`
+	Networks []*Network      `protobuf:"bytes,8,rep,name=networks,proto3" json:"networks,omitempty"`
 	// The IDs of the app's instances, keyed by their IP addresses.
 	InstanceAddresses map[string]string `protobuf:"bytes,21,rep,name=instance_addresses,json=instanceAddresses,proto3" json:"instance_addresses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The original IDs of the shares that the workload mounts, keyed by their names.
 	ShareIds map[string]string `protobuf:"bytes,22,rep,name=share_ids,json=shareIds,proto3" json:"share_ids,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Of the remaining fields, a workload's backup has only firewall_rules and machines.
-	Settings      *v1.Settings       `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
-	Projects      []*v1.Project      `protobuf:"bytes,10,rep,name=projects,proto3" json:"projects,omitempty"`
-	Users         []*v1.User         `protobuf:"bytes,11,rep,name=users,proto3" json:"users,omitempty"`
-	Groups        []*Group           `protobuf:"bytes,12,rep,name=groups,proto3" json:"groups,omitempty"`
-	Notifiers     []*v1.Notifier     `protobuf:"bytes,13,rep,name=notifiers,proto3" json:"notifiers,omitempty"`
-	DevicePools   []*DevicePool      `protobuf:"bytes,14,rep,name=device_pools,json=devicePools,proto3" json:"device_pools,omitempty"`
-	FirewallRules []*v1.FirewallRule `protobuf:"bytes,15,rep,name=firewall_rules,json=firewallRules,proto3" json:"firewall_rules,omitempty"`
-	FloatingIps   []*v1.FloatingIP   `protobuf:"bytes,16,rep,name=floating_ips,json=floatingIps,proto3" json:"floating_ips,omitempty"`
-	Policies      []*BackupPolicy    `protobuf:"bytes,17,rep,name=policies,proto3" json:"policies,omitempty"`
+	Settings      *v1.Settings    `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
+	Projects      []*v1.Project   `protobuf:"bytes,10,rep,name=projects,proto3" json:"projects,omitempty"`
+	Users         []*v1.User      `protobuf:"bytes,11,rep,name=users,proto3" json:"users,omitempty"`
+	Groups        []*Group        `protobuf:"bytes,12,rep,name=groups,proto3" json:"groups,omitempty"`
+	Notifiers     []*Notifier     `protobuf:"bytes,13,rep,name=notifiers,proto3" json:"notifiers,omitempty"`
+	DevicePools   []*DevicePool   `protobuf:"bytes,14,rep,name=device_pools,json=devicePools,proto3" json:"device_pools,omitempty"`
+	FirewallRules []*FirewallRule `protobuf:"bytes,15,rep,name=firewall_rules,json=firewallRules,proto3" json:"firewall_rules,omitempty"`
+	FloatingIps   []*FloatingIP   `protobuf:"bytes,16,rep,name=floating_ips,json=floatingIps,proto3" json:"floating_ips,omitempty"`
+	Policies      []*BackupPolicy `protobuf:"bytes,17,rep,name=policies,proto3" json:"policies,omitempty"`
 	// The machines and instances to which firewall rules and floating IPs refer, and the app's instances.
 	Machines []*v1.Meta `protobuf:"bytes,18,rep,name=machines,proto3" json:"machines,omitempty"`
 	// The subjects that the backup's policy covered.
@@ -141,7 +141,7 @@ func (x *BackupDefinition) GetSecrets() []*BackupSecret {
 	return nil
 }
 
-func (x *BackupDefinition) GetNetworks() []*v1.Network {
+func (x *BackupDefinition) GetNetworks() []*Network {
 	if x != nil {
 		return x.Networks
 	}
@@ -190,7 +190,7 @@ func (x *BackupDefinition) GetGroups() []*Group {
 	return nil
 }
 
-func (x *BackupDefinition) GetNotifiers() []*v1.Notifier {
+func (x *BackupDefinition) GetNotifiers() []*Notifier {
 	if x != nil {
 		return x.Notifiers
 	}
@@ -204,14 +204,14 @@ func (x *BackupDefinition) GetDevicePools() []*DevicePool {
 	return nil
 }
 
-func (x *BackupDefinition) GetFirewallRules() []*v1.FirewallRule {
+func (x *BackupDefinition) GetFirewallRules() []*FirewallRule {
 	if x != nil {
 		return x.FirewallRules
 	}
 	return nil
 }
 
-func (x *BackupDefinition) GetFloatingIps() []*v1.FloatingIP {
+func (x *BackupDefinition) GetFloatingIps() []*FloatingIP {
 	if x != nil {
 		return x.FloatingIps
 	}
@@ -311,7 +311,7 @@ var File_argon_catalog_v1_backup_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1eargon/catalog/v1/records.proto\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\x8b\v\n" +
+	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1eargon/catalog/v1/records.proto\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\xab\v\n" +
 	"\x10BackupDefinition\x12+\n" +
 	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x124\n" +
 	"\n" +
@@ -321,19 +321,19 @@ const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\x05share\x18\x04 \x01(\v2\x13.argon.v1.ShareSpecR\x05share\x12*\n" +
 	"\avolumes\x18\x05 \x03(\v2\x10.argon.v1.VolumeR\avolumes\x12'\n" +
 	"\x06images\x18\x06 \x03(\v2\x0f.argon.v1.ImageR\x06images\x128\n" +
-	"\asecrets\x18\a \x03(\v2\x1e.argon.catalog.v1.BackupSecretR\asecrets\x12-\n" +
-	"\bnetworks\x18\b \x03(\v2\x11.argon.v1.NetworkR\bnetworks\x12h\n" +
+	"\asecrets\x18\a \x03(\v2\x1e.argon.catalog.v1.BackupSecretR\asecrets\x125\n" +
+	"\bnetworks\x18\b \x03(\v2\x19.argon.catalog.v1.NetworkR\bnetworks\x12h\n" +
 	"\x12instance_addresses\x18\x15 \x03(\v29.argon.catalog.v1.BackupDefinition.InstanceAddressesEntryR\x11instanceAddresses\x12M\n" +
 	"\tshare_ids\x18\x16 \x03(\v20.argon.catalog.v1.BackupDefinition.ShareIdsEntryR\bshareIds\x12.\n" +
 	"\bsettings\x18\t \x01(\v2\x12.argon.v1.SettingsR\bsettings\x12-\n" +
 	"\bprojects\x18\n" +
 	" \x03(\v2\x11.argon.v1.ProjectR\bprojects\x12$\n" +
 	"\x05users\x18\v \x03(\v2\x0e.argon.v1.UserR\x05users\x12/\n" +
-	"\x06groups\x18\f \x03(\v2\x17.argon.catalog.v1.GroupR\x06groups\x120\n" +
-	"\tnotifiers\x18\r \x03(\v2\x12.argon.v1.NotifierR\tnotifiers\x12?\n" +
-	"\fdevice_pools\x18\x0e \x03(\v2\x1c.argon.catalog.v1.DevicePoolR\vdevicePools\x12=\n" +
-	"\x0efirewall_rules\x18\x0f \x03(\v2\x16.argon.v1.FirewallRuleR\rfirewallRules\x127\n" +
-	"\ffloating_ips\x18\x10 \x03(\v2\x14.argon.v1.FloatingIPR\vfloatingIps\x12:\n" +
+	"\x06groups\x18\f \x03(\v2\x17.argon.catalog.v1.GroupR\x06groups\x128\n" +
+	"\tnotifiers\x18\r \x03(\v2\x1a.argon.catalog.v1.NotifierR\tnotifiers\x12?\n" +
+	"\fdevice_pools\x18\x0e \x03(\v2\x1c.argon.catalog.v1.DevicePoolR\vdevicePools\x12E\n" +
+	"\x0efirewall_rules\x18\x0f \x03(\v2\x1e.argon.catalog.v1.FirewallRuleR\rfirewallRules\x12?\n" +
+	"\ffloating_ips\x18\x10 \x03(\v2\x1c.argon.catalog.v1.FloatingIPR\vfloatingIps\x12:\n" +
 	"\bpolicies\x18\x11 \x03(\v2\x1e.argon.catalog.v1.BackupPolicyR\bpolicies\x12*\n" +
 	"\bmachines\x18\x12 \x03(\v2\x0e.argon.v1.MetaR\bmachines\x121\n" +
 	"\acovered\x18\x13 \x03(\v2\x17.argon.v1.BackupSubjectR\acovered\x12S\n" +
@@ -378,15 +378,15 @@ var file_argon_catalog_v1_backup_proto_goTypes = []any{
 	(*v1.ShareSpec)(nil),     // 8: argon.v1.ShareSpec
 	(*v1.Volume)(nil),        // 9: argon.v1.Volume
 	(*v1.Image)(nil),         // 10: argon.v1.Image
-	(*v1.Network)(nil),       // 11: argon.v1.Network
+	(*Network)(nil),          // 11: argon.catalog.v1.Network
 	(*v1.Settings)(nil),      // 12: argon.v1.Settings
 	(*v1.Project)(nil),       // 13: argon.v1.Project
 	(*v1.User)(nil),          // 14: argon.v1.User
 	(*Group)(nil),            // 15: argon.catalog.v1.Group
-	(*v1.Notifier)(nil),      // 16: argon.v1.Notifier
+	(*Notifier)(nil),         // 16: argon.catalog.v1.Notifier
 	(*DevicePool)(nil),       // 17: argon.catalog.v1.DevicePool
-	(*v1.FirewallRule)(nil),  // 18: argon.v1.FirewallRule
-	(*v1.FloatingIP)(nil),    // 19: argon.v1.FloatingIP
+	(*FirewallRule)(nil),     // 18: argon.catalog.v1.FirewallRule
+	(*FloatingIP)(nil),       // 19: argon.catalog.v1.FloatingIP
 	(*BackupPolicy)(nil),     // 20: argon.catalog.v1.BackupPolicy
 	(*v1.Meta)(nil),          // 21: argon.v1.Meta
 	(*v1.BackupSubject)(nil), // 22: argon.v1.BackupSubject
@@ -400,17 +400,17 @@ var file_argon_catalog_v1_backup_proto_depIdxs = []int32{
 	9,  // 4: argon.catalog.v1.BackupDefinition.volumes:type_name -> argon.v1.Volume
 	10, // 5: argon.catalog.v1.BackupDefinition.images:type_name -> argon.v1.Image
 	1,  // 6: argon.catalog.v1.BackupDefinition.secrets:type_name -> argon.catalog.v1.BackupSecret
-	11, // 7: argon.catalog.v1.BackupDefinition.networks:type_name -> argon.v1.Network
+	11, // 7: argon.catalog.v1.BackupDefinition.networks:type_name -> argon.catalog.v1.Network
 	2,  // 8: argon.catalog.v1.BackupDefinition.instance_addresses:type_name -> argon.catalog.v1.BackupDefinition.InstanceAddressesEntry
 	3,  // 9: argon.catalog.v1.BackupDefinition.share_ids:type_name -> argon.catalog.v1.BackupDefinition.ShareIdsEntry
 	12, // 10: argon.catalog.v1.BackupDefinition.settings:type_name -> argon.v1.Settings
 	13, // 11: argon.catalog.v1.BackupDefinition.projects:type_name -> argon.v1.Project
 	14, // 12: argon.catalog.v1.BackupDefinition.users:type_name -> argon.v1.User
 	15, // 13: argon.catalog.v1.BackupDefinition.groups:type_name -> argon.catalog.v1.Group
-	16, // 14: argon.catalog.v1.BackupDefinition.notifiers:type_name -> argon.v1.Notifier
+	16, // 14: argon.catalog.v1.BackupDefinition.notifiers:type_name -> argon.catalog.v1.Notifier
 	17, // 15: argon.catalog.v1.BackupDefinition.device_pools:type_name -> argon.catalog.v1.DevicePool
-	18, // 16: argon.catalog.v1.BackupDefinition.firewall_rules:type_name -> argon.v1.FirewallRule
-	19, // 17: argon.catalog.v1.BackupDefinition.floating_ips:type_name -> argon.v1.FloatingIP
+	18, // 16: argon.catalog.v1.BackupDefinition.firewall_rules:type_name -> argon.catalog.v1.FirewallRule
+	19, // 17: argon.catalog.v1.BackupDefinition.floating_ips:type_name -> argon.catalog.v1.FloatingIP
 	20, // 18: argon.catalog.v1.BackupDefinition.policies:type_name -> argon.catalog.v1.BackupPolicy
 	21, // 19: argon.catalog.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
 	22, // 20: argon.catalog.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject

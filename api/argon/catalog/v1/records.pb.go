@@ -191,11 +191,331 @@ func (x *Group) GetSpec() *v1.GroupSpec {
 	return nil
 }
 
+type Network struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec  *v1.NetworkSpec        `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	// The VXLAN network identifier (RFC 7348), which separates networks in traffic between servers. The
+	// cluster assigns it, starting at 1.
+	Vni           uint32 `protobuf:"varint,3,opt,name=vni,proto3" json:"vni,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Network) Reset() {
+	*x = Network{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Network) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Network) ProtoMessage() {}
+
+func (x *Network) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Network.ProtoReflect.Descriptor instead.
+func (*Network) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Network) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *Network) GetSpec() *v1.NetworkSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *Network) GetVni() uint32 {
+	if x != nil {
+		return x.Vni
+	}
+	return 0
+}
+
+type FirewallRule struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	// A peer's machine_id is "APP_ID/NAME" for an instance that does not currently exist.
+	Spec          *v1.FirewallRuleSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FirewallRule) Reset() {
+	*x = FirewallRule{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FirewallRule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FirewallRule) ProtoMessage() {}
+
+func (x *FirewallRule) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FirewallRule.ProtoReflect.Descriptor instead.
+func (*FirewallRule) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *FirewallRule) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *FirewallRule) GetSpec() *v1.FirewallRuleSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+type FloatingIP struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec  *v1.FloatingIPSpec     `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	// The servers that may still answer for the addresses on behalf of an earlier target. A server
+	// does not answer for the addresses while another server is listed.
+	PendingReleases []*FloatingIPRelease `protobuf:"bytes,3,rep,name=pending_releases,json=pendingReleases,proto3" json:"pending_releases,omitempty"`
+	// The floating IP has been removed and has no target. The record reserves its name and addresses
+	// until pending_releases is empty, and is then deleted.
+	Removing      bool `protobuf:"varint,4,opt,name=removing,proto3" json:"removing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FloatingIP) Reset() {
+	*x = FloatingIP{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FloatingIP) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FloatingIP) ProtoMessage() {}
+
+func (x *FloatingIP) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FloatingIP.ProtoReflect.Descriptor instead.
+func (*FloatingIP) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *FloatingIP) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *FloatingIP) GetSpec() *v1.FloatingIPSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *FloatingIP) GetPendingReleases() []*FloatingIPRelease {
+	if x != nil {
+		return x.PendingReleases
+	}
+	return nil
+}
+
+func (x *FloatingIP) GetRemoving() bool {
+	if x != nil {
+		return x.Removing
+	}
+	return false
+}
+
+// FloatingIPRelease names a server that must stop answering for a floating IP. The server deletes
+// the entry when it has done so. The controller deletes the entry if the server is fenced.
+type FloatingIPRelease struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	ServerId string                 `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// The earlier target, which the server was running.
+	MachineId     string `protobuf:"bytes,2,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FloatingIPRelease) Reset() {
+	*x = FloatingIPRelease{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FloatingIPRelease) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FloatingIPRelease) ProtoMessage() {}
+
+func (x *FloatingIPRelease) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FloatingIPRelease.ProtoReflect.Descriptor instead.
+func (*FloatingIPRelease) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *FloatingIPRelease) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
+func (x *FloatingIPRelease) GetMachineId() string {
+	if x != nil {
+		return x.MachineId
+	}
+	return ""
+}
+
+type Notifier struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	// Internal secrets hold the secret and the full webhook URL.
+	Spec *v1.NotifierSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	// See NotifierStatus.
+	OpenIncidents []*v1.Incident         `protobuf:"bytes,3,rep,name=open_incidents,json=openIncidents,proto3" json:"open_incidents,omitempty"`
+	LastSent      *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=last_sent,json=lastSent,proto3" json:"last_sent,omitempty"`
+	Problem       string                 `protobuf:"bytes,5,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Notifier) Reset() {
+	*x = Notifier{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Notifier) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Notifier) ProtoMessage() {}
+
+func (x *Notifier) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Notifier.ProtoReflect.Descriptor instead.
+func (*Notifier) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Notifier) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *Notifier) GetSpec() *v1.NotifierSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *Notifier) GetOpenIncidents() []*v1.Incident {
+	if x != nil {
+		return x.OpenIncidents
+	}
+	return nil
+}
+
+func (x *Notifier) GetLastSent() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastSent
+	}
+	return nil
+}
+
+func (x *Notifier) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 var File_argon_catalog_v1_records_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_records_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/catalog/v1/records.proto\x12\x10argon.catalog.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"^\n" +
+	"\x1eargon/catalog/v1/records.proto\x12\x10argon.catalog.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"^\n" +
 	"\n" +
 	"DevicePool\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12,\n" +
@@ -206,7 +526,30 @@ const file_argon_catalog_v1_records_proto_rawDesc = "" +
 	"\tscheduled\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tscheduled\"T\n" +
 	"\x05Group\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12'\n" +
-	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.GroupSpecR\x04specB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
+	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.GroupSpecR\x04spec\"j\n" +
+	"\aNetwork\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
+	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.NetworkSpecR\x04spec\x12\x10\n" +
+	"\x03vni\x18\x03 \x01(\rR\x03vni\"b\n" +
+	"\fFirewallRule\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
+	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.FirewallRuleSpecR\x04spec\"\xca\x01\n" +
+	"\n" +
+	"FloatingIP\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12,\n" +
+	"\x04spec\x18\x02 \x01(\v2\x18.argon.v1.FloatingIPSpecR\x04spec\x12N\n" +
+	"\x10pending_releases\x18\x03 \x03(\v2#.argon.catalog.v1.FloatingIPReleaseR\x0fpendingReleases\x12\x1a\n" +
+	"\bremoving\x18\x04 \x01(\bR\bremoving\"O\n" +
+	"\x11FloatingIPRelease\x12\x1b\n" +
+	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1d\n" +
+	"\n" +
+	"machine_id\x18\x02 \x01(\tR\tmachineId\"\xe8\x01\n" +
+	"\bNotifier\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12*\n" +
+	"\x04spec\x18\x02 \x01(\v2\x16.argon.v1.NotifierSpecR\x04spec\x129\n" +
+	"\x0eopen_incidents\x18\x03 \x03(\v2\x12.argon.v1.IncidentR\ropenIncidents\x127\n" +
+	"\tlast_sent\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\blastSent\x12\x18\n" +
+	"\aproblem\x18\x05 \x01(\tR\aproblemB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_argon_catalog_v1_records_proto_rawDescOnce sync.Once
@@ -220,30 +563,51 @@ func file_argon_catalog_v1_records_proto_rawDescGZIP() []byte {
 	return file_argon_catalog_v1_records_proto_rawDescData
 }
 
-var file_argon_catalog_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_argon_catalog_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_argon_catalog_v1_records_proto_goTypes = []any{
 	(*DevicePool)(nil),            // 0: argon.catalog.v1.DevicePool
 	(*BackupPolicy)(nil),          // 1: argon.catalog.v1.BackupPolicy
 	(*Group)(nil),                 // 2: argon.catalog.v1.Group
-	(*v1.Meta)(nil),               // 3: argon.v1.Meta
-	(*v1.DevicePoolSpec)(nil),     // 4: argon.v1.DevicePoolSpec
-	(*v1.BackupPolicySpec)(nil),   // 5: argon.v1.BackupPolicySpec
-	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
-	(*v1.GroupSpec)(nil),          // 7: argon.v1.GroupSpec
+	(*Network)(nil),               // 3: argon.catalog.v1.Network
+	(*FirewallRule)(nil),          // 4: argon.catalog.v1.FirewallRule
+	(*FloatingIP)(nil),            // 5: argon.catalog.v1.FloatingIP
+	(*FloatingIPRelease)(nil),     // 6: argon.catalog.v1.FloatingIPRelease
+	(*Notifier)(nil),              // 7: argon.catalog.v1.Notifier
+	(*v1.Meta)(nil),               // 8: argon.v1.Meta
+	(*v1.DevicePoolSpec)(nil),     // 9: argon.v1.DevicePoolSpec
+	(*v1.BackupPolicySpec)(nil),   // 10: argon.v1.BackupPolicySpec
+	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
+	(*v1.GroupSpec)(nil),          // 12: argon.v1.GroupSpec
+	(*v1.NetworkSpec)(nil),        // 13: argon.v1.NetworkSpec
+	(*v1.FirewallRuleSpec)(nil),   // 14: argon.v1.FirewallRuleSpec
+	(*v1.FloatingIPSpec)(nil),     // 15: argon.v1.FloatingIPSpec
+	(*v1.NotifierSpec)(nil),       // 16: argon.v1.NotifierSpec
+	(*v1.Incident)(nil),           // 17: argon.v1.Incident
 }
 var file_argon_catalog_v1_records_proto_depIdxs = []int32{
-	3, // 0: argon.catalog.v1.DevicePool.meta:type_name -> argon.v1.Meta
-	4, // 1: argon.catalog.v1.DevicePool.spec:type_name -> argon.v1.DevicePoolSpec
-	3, // 2: argon.catalog.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
-	5, // 3: argon.catalog.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
-	6, // 4: argon.catalog.v1.BackupPolicy.scheduled:type_name -> google.protobuf.Timestamp
-	3, // 5: argon.catalog.v1.Group.meta:type_name -> argon.v1.Meta
-	7, // 6: argon.catalog.v1.Group.spec:type_name -> argon.v1.GroupSpec
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	8,  // 0: argon.catalog.v1.DevicePool.meta:type_name -> argon.v1.Meta
+	9,  // 1: argon.catalog.v1.DevicePool.spec:type_name -> argon.v1.DevicePoolSpec
+	8,  // 2: argon.catalog.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
+	10, // 3: argon.catalog.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
+	11, // 4: argon.catalog.v1.BackupPolicy.scheduled:type_name -> google.protobuf.Timestamp
+	8,  // 5: argon.catalog.v1.Group.meta:type_name -> argon.v1.Meta
+	12, // 6: argon.catalog.v1.Group.spec:type_name -> argon.v1.GroupSpec
+	8,  // 7: argon.catalog.v1.Network.meta:type_name -> argon.v1.Meta
+	13, // 8: argon.catalog.v1.Network.spec:type_name -> argon.v1.NetworkSpec
+	8,  // 9: argon.catalog.v1.FirewallRule.meta:type_name -> argon.v1.Meta
+	14, // 10: argon.catalog.v1.FirewallRule.spec:type_name -> argon.v1.FirewallRuleSpec
+	8,  // 11: argon.catalog.v1.FloatingIP.meta:type_name -> argon.v1.Meta
+	15, // 12: argon.catalog.v1.FloatingIP.spec:type_name -> argon.v1.FloatingIPSpec
+	6,  // 13: argon.catalog.v1.FloatingIP.pending_releases:type_name -> argon.catalog.v1.FloatingIPRelease
+	8,  // 14: argon.catalog.v1.Notifier.meta:type_name -> argon.v1.Meta
+	16, // 15: argon.catalog.v1.Notifier.spec:type_name -> argon.v1.NotifierSpec
+	17, // 16: argon.catalog.v1.Notifier.open_incidents:type_name -> argon.v1.Incident
+	11, // 17: argon.catalog.v1.Notifier.last_sent:type_name -> google.protobuf.Timestamp
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_argon_catalog_v1_records_proto_init() }
@@ -257,7 +621,7 @@ func file_argon_catalog_v1_records_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_catalog_v1_records_proto_rawDesc), len(file_argon_catalog_v1_records_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

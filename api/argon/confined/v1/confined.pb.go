@@ -10,6 +10,7 @@
 package confinedv1
 
 import (
+	v11 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	v1 "github.com/argon-cluster/argon/api/argon/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
@@ -123,7 +124,7 @@ func (x *Record) GetCheckpoint() *v1.Checkpoint {
 	return nil
 }
 
-func (x *Record) GetFloatingIp() *v1.FloatingIP {
+func (x *Record) GetFloatingIp() *v11.FloatingIP {
 	if x != nil {
 		if x, ok := x.Record.(*Record_FloatingIp); ok {
 			return x.FloatingIp
@@ -157,7 +158,7 @@ type Record_Checkpoint struct {
 }
 
 type Record_FloatingIp struct {
-	FloatingIp *v1.FloatingIP `protobuf:"bytes,6,opt,name=floating_ip,json=floatingIp,proto3,oneof"`
+	FloatingIp *v11.FloatingIP `protobuf:"bytes,6,opt,name=floating_ip,json=floatingIp,proto3,oneof"`
 }
 
 func (*Record_Server) isRecord_Record() {}
@@ -1306,7 +1307,7 @@ var File_argon_confined_v1_confined_proto protoreflect.FileDescriptor
 
 const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\n" +
-	" argon/confined/v1/confined.proto\x12\x11argon.confined.v1\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/event.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\"\xb3\x02\n" +
+	" argon/confined/v1/confined.proto\x12\x11argon.confined.v1\x1a\x1eargon/catalog/v1/records.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/event.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\"\xbb\x02\n" +
 	"\x06Record\x12*\n" +
 	"\x06server\x18\x01 \x01(\v2\x10.argon.v1.ServerH\x00R\x06server\x12-\n" +
 	"\amachine\x18\x02 \x01(\v2\x11.argon.v1.MachineH\x00R\amachine\x12*\n" +
@@ -1314,8 +1315,8 @@ const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\x05image\x18\x04 \x01(\v2\x0f.argon.v1.ImageH\x00R\x05image\x126\n" +
 	"\n" +
 	"checkpoint\x18\x05 \x01(\v2\x14.argon.v1.CheckpointH\x00R\n" +
-	"checkpoint\x127\n" +
-	"\vfloating_ip\x18\x06 \x01(\v2\x14.argon.v1.FloatingIPH\x00R\n" +
+	"checkpoint\x12?\n" +
+	"\vfloating_ip\x18\x06 \x01(\v2\x1c.argon.catalog.v1.FloatingIPH\x00R\n" +
 	"floatingIpB\b\n" +
 	"\x06record\"\x14\n" +
 	"\x12GetRevisionRequest\"1\n" +
@@ -1436,7 +1437,7 @@ var file_argon_confined_v1_confined_proto_goTypes = []any{
 	(*v1.Volume)(nil),                  // 29: argon.v1.Volume
 	(*v1.Image)(nil),                   // 30: argon.v1.Image
 	(*v1.Checkpoint)(nil),              // 31: argon.v1.Checkpoint
-	(*v1.FloatingIP)(nil),              // 32: argon.v1.FloatingIP
+	(*v11.FloatingIP)(nil),             // 32: argon.catalog.v1.FloatingIP
 	(*v1.Cluster)(nil),                 // 33: argon.v1.Cluster
 	(*v1.CloudInit)(nil),               // 34: argon.v1.CloudInit
 	(*v1.Event)(nil),                   // 35: argon.v1.Event
@@ -1450,7 +1451,7 @@ var file_argon_confined_v1_confined_proto_depIdxs = []int32{
 	29, // 2: argon.confined.v1.Record.volume:type_name -> argon.v1.Volume
 	30, // 3: argon.confined.v1.Record.image:type_name -> argon.v1.Image
 	31, // 4: argon.confined.v1.Record.checkpoint:type_name -> argon.v1.Checkpoint
-	32, // 5: argon.confined.v1.Record.floating_ip:type_name -> argon.v1.FloatingIP
+	32, // 5: argon.confined.v1.Record.floating_ip:type_name -> argon.catalog.v1.FloatingIP
 	33, // 6: argon.confined.v1.GetClusterResponse.cluster:type_name -> argon.v1.Cluster
 	33, // 7: argon.confined.v1.ListSourcesResponse.cluster:type_name -> argon.v1.Cluster
 	27, // 8: argon.confined.v1.ListSourcesResponse.servers:type_name -> argon.v1.Server

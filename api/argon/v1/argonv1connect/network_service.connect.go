@@ -35,21 +35,6 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// NetworkServiceCreateNetworkProcedure is the fully-qualified name of the NetworkService's
-	// CreateNetwork RPC.
-	NetworkServiceCreateNetworkProcedure = "/argon.v1.NetworkService/CreateNetwork"
-	// NetworkServiceListNetworksProcedure is the fully-qualified name of the NetworkService's
-	// ListNetworks RPC.
-	NetworkServiceListNetworksProcedure = "/argon.v1.NetworkService/ListNetworks"
-	// NetworkServiceGetNetworkProcedure is the fully-qualified name of the NetworkService's GetNetwork
-	// RPC.
-	NetworkServiceGetNetworkProcedure = "/argon.v1.NetworkService/GetNetwork"
-	// NetworkServiceSetNetworkProcedure is the fully-qualified name of the NetworkService's SetNetwork
-	// RPC.
-	NetworkServiceSetNetworkProcedure = "/argon.v1.NetworkService/SetNetwork"
-	// NetworkServiceRemoveNetworkProcedure is the fully-qualified name of the NetworkService's
-	// RemoveNetwork RPC.
-	NetworkServiceRemoveNetworkProcedure = "/argon.v1.NetworkService/RemoveNetwork"
 	// NetworkServiceTraceNetworkProcedure is the fully-qualified name of the NetworkService's
 	// TraceNetwork RPC.
 	NetworkServiceTraceNetworkProcedure = "/argon.v1.NetworkService/TraceNetwork"
@@ -57,15 +42,6 @@ const (
 
 // NetworkServiceClient is a client for the argon.v1.NetworkService service.
 type NetworkServiceClient interface {
-	CreateNetwork(context.Context, *v1.CreateNetworkRequest) (*v1.CreateNetworkResponse, error)
-	ListNetworks(context.Context, *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error)
-	// Returns a network and its members.
-	GetNetwork(context.Context, *v1.GetNetworkRequest) (*v1.GetNetworkResponse, error)
-	// Renames a network, or changes the fields that can change while it is in use: the range, gateway
-	// and BGP peer of a bridged network. The MTU of an overlay can change while no member is running.
-	SetNetwork(context.Context, *v1.SetNetworkRequest) (*v1.SetNetworkResponse, error)
-	// Removes a network. It fails while a machine is in the network.
-	RemoveNetwork(context.Context, *v1.RemoveNetworkRequest) (*v1.RemoveNetworkResponse, error)
 	// Traces the path of a packet from a machine, based on the current records. No packet is sent.
 	TraceNetwork(context.Context, *v1.TraceNetworkRequest) (*v1.TraceNetworkResponse, error)
 }
@@ -81,36 +57,6 @@ func NewNetworkServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 	baseURL = strings.TrimRight(baseURL, "/")
 	networkServiceMethods := v1.File_argon_v1_network_service_proto.Services().ByName("NetworkService").Methods()
 	return &networkServiceClient{
-		createNetwork: connect.NewClient[v1.CreateNetworkRequest, v1.CreateNetworkResponse](
-			httpClient,
-			baseURL+NetworkServiceCreateNetworkProcedure,
-			connect.WithSchema(networkServiceMethods.ByName("CreateNetwork")),
-			connect.WithClientOptions(opts...),
-		),
-		listNetworks: connect.NewClient[v1.ListNetworksRequest, v1.ListNetworksResponse](
-			httpClient,
-			baseURL+NetworkServiceListNetworksProcedure,
-			connect.WithSchema(networkServiceMethods.ByName("ListNetworks")),
-			connect.WithClientOptions(opts...),
-		),
-		getNetwork: connect.NewClient[v1.GetNetworkRequest, v1.GetNetworkResponse](
-			httpClient,
-			baseURL+NetworkServiceGetNetworkProcedure,
-			connect.WithSchema(networkServiceMethods.ByName("GetNetwork")),
-			connect.WithClientOptions(opts...),
-		),
-		setNetwork: connect.NewClient[v1.SetNetworkRequest, v1.SetNetworkResponse](
-			httpClient,
-			baseURL+NetworkServiceSetNetworkProcedure,
-			connect.WithSchema(networkServiceMethods.ByName("SetNetwork")),
-			connect.WithClientOptions(opts...),
-		),
-		removeNetwork: connect.NewClient[v1.RemoveNetworkRequest, v1.RemoveNetworkResponse](
-			httpClient,
-			baseURL+NetworkServiceRemoveNetworkProcedure,
-			connect.WithSchema(networkServiceMethods.ByName("RemoveNetwork")),
-			connect.WithClientOptions(opts...),
-		),
 		traceNetwork: connect.NewClient[v1.TraceNetworkRequest, v1.TraceNetworkResponse](
 			httpClient,
 			baseURL+NetworkServiceTraceNetworkProcedure,
@@ -122,57 +68,7 @@ func NewNetworkServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 
 // networkServiceClient implements NetworkServiceClient.
 type networkServiceClient struct {
-	createNetwork *connect.Client[v1.CreateNetworkRequest, v1.CreateNetworkResponse]
-	listNetworks  *connect.Client[v1.ListNetworksRequest, v1.ListNetworksResponse]
-	getNetwork    *connect.Client[v1.GetNetworkRequest, v1.GetNetworkResponse]
-	setNetwork    *connect.Client[v1.SetNetworkRequest, v1.SetNetworkResponse]
-	removeNetwork *connect.Client[v1.RemoveNetworkRequest, v1.RemoveNetworkResponse]
-	traceNetwork  *connect.Client[v1.TraceNetworkRequest, v1.TraceNetworkResponse]
-}
-
-// CreateNetwork calls argon.v1.NetworkService.CreateNetwork.
-func (c *networkServiceClient) CreateNetwork(ctx context.Context, req *v1.CreateNetworkRequest) (*v1.CreateNetworkResponse, error) {
-	response, err := c.createNetwork.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListNetworks calls argon.v1.NetworkService.ListNetworks.
-func (c *networkServiceClient) ListNetworks(ctx context.Context, req *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error) {
-	response, err := c.listNetworks.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetNetwork calls argon.v1.NetworkService.GetNetwork.
-func (c *networkServiceClient) GetNetwork(ctx context.Context, req *v1.GetNetworkRequest) (*v1.GetNetworkResponse, error) {
-	response, err := c.getNetwork.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetNetwork calls argon.v1.NetworkService.SetNetwork.
-func (c *networkServiceClient) SetNetwork(ctx context.Context, req *v1.SetNetworkRequest) (*v1.SetNetworkResponse, error) {
-	response, err := c.setNetwork.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// RemoveNetwork calls argon.v1.NetworkService.RemoveNetwork.
-func (c *networkServiceClient) RemoveNetwork(ctx context.Context, req *v1.RemoveNetworkRequest) (*v1.RemoveNetworkResponse, error) {
-	response, err := c.removeNetwork.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
+	traceNetwork *connect.Client[v1.TraceNetworkRequest, v1.TraceNetworkResponse]
 }
 
 // TraceNetwork calls argon.v1.NetworkService.TraceNetwork.
@@ -186,15 +82,6 @@ func (c *networkServiceClient) TraceNetwork(ctx context.Context, req *v1.TraceNe
 
 // NetworkServiceHandler is an implementation of the argon.v1.NetworkService service.
 type NetworkServiceHandler interface {
-	CreateNetwork(context.Context, *v1.CreateNetworkRequest) (*v1.CreateNetworkResponse, error)
-	ListNetworks(context.Context, *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error)
-	// Returns a network and its members.
-	GetNetwork(context.Context, *v1.GetNetworkRequest) (*v1.GetNetworkResponse, error)
-	// Renames a network, or changes the fields that can change while it is in use: the range, gateway
-	// and BGP peer of a bridged network. The MTU of an overlay can change while no member is running.
-	SetNetwork(context.Context, *v1.SetNetworkRequest) (*v1.SetNetworkResponse, error)
-	// Removes a network. It fails while a machine is in the network.
-	RemoveNetwork(context.Context, *v1.RemoveNetworkRequest) (*v1.RemoveNetworkResponse, error)
 	// Traces the path of a packet from a machine, based on the current records. No packet is sent.
 	TraceNetwork(context.Context, *v1.TraceNetworkRequest) (*v1.TraceNetworkResponse, error)
 }
@@ -206,36 +93,6 @@ type NetworkServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	networkServiceMethods := v1.File_argon_v1_network_service_proto.Services().ByName("NetworkService").Methods()
-	networkServiceCreateNetworkHandler := connect.NewUnaryHandlerSimple(
-		NetworkServiceCreateNetworkProcedure,
-		svc.CreateNetwork,
-		connect.WithSchema(networkServiceMethods.ByName("CreateNetwork")),
-		connect.WithHandlerOptions(opts...),
-	)
-	networkServiceListNetworksHandler := connect.NewUnaryHandlerSimple(
-		NetworkServiceListNetworksProcedure,
-		svc.ListNetworks,
-		connect.WithSchema(networkServiceMethods.ByName("ListNetworks")),
-		connect.WithHandlerOptions(opts...),
-	)
-	networkServiceGetNetworkHandler := connect.NewUnaryHandlerSimple(
-		NetworkServiceGetNetworkProcedure,
-		svc.GetNetwork,
-		connect.WithSchema(networkServiceMethods.ByName("GetNetwork")),
-		connect.WithHandlerOptions(opts...),
-	)
-	networkServiceSetNetworkHandler := connect.NewUnaryHandlerSimple(
-		NetworkServiceSetNetworkProcedure,
-		svc.SetNetwork,
-		connect.WithSchema(networkServiceMethods.ByName("SetNetwork")),
-		connect.WithHandlerOptions(opts...),
-	)
-	networkServiceRemoveNetworkHandler := connect.NewUnaryHandlerSimple(
-		NetworkServiceRemoveNetworkProcedure,
-		svc.RemoveNetwork,
-		connect.WithSchema(networkServiceMethods.ByName("RemoveNetwork")),
-		connect.WithHandlerOptions(opts...),
-	)
 	networkServiceTraceNetworkHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceTraceNetworkProcedure,
 		svc.TraceNetwork,
@@ -244,16 +101,6 @@ func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.Handler
 	)
 	return "/argon.v1.NetworkService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case NetworkServiceCreateNetworkProcedure:
-			networkServiceCreateNetworkHandler.ServeHTTP(w, r)
-		case NetworkServiceListNetworksProcedure:
-			networkServiceListNetworksHandler.ServeHTTP(w, r)
-		case NetworkServiceGetNetworkProcedure:
-			networkServiceGetNetworkHandler.ServeHTTP(w, r)
-		case NetworkServiceSetNetworkProcedure:
-			networkServiceSetNetworkHandler.ServeHTTP(w, r)
-		case NetworkServiceRemoveNetworkProcedure:
-			networkServiceRemoveNetworkHandler.ServeHTTP(w, r)
 		case NetworkServiceTraceNetworkProcedure:
 			networkServiceTraceNetworkHandler.ServeHTTP(w, r)
 		default:
@@ -264,26 +111,6 @@ func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.Handler
 
 // UnimplementedNetworkServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedNetworkServiceHandler struct{}
-
-func (UnimplementedNetworkServiceHandler) CreateNetwork(context.Context, *v1.CreateNetworkRequest) (*v1.CreateNetworkResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.CreateNetwork is not implemented"))
-}
-
-func (UnimplementedNetworkServiceHandler) ListNetworks(context.Context, *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.ListNetworks is not implemented"))
-}
-
-func (UnimplementedNetworkServiceHandler) GetNetwork(context.Context, *v1.GetNetworkRequest) (*v1.GetNetworkResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.GetNetwork is not implemented"))
-}
-
-func (UnimplementedNetworkServiceHandler) SetNetwork(context.Context, *v1.SetNetworkRequest) (*v1.SetNetworkResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.SetNetwork is not implemented"))
-}
-
-func (UnimplementedNetworkServiceHandler) RemoveNetwork(context.Context, *v1.RemoveNetworkRequest) (*v1.RemoveNetworkResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.RemoveNetwork is not implemented"))
-}
 
 func (UnimplementedNetworkServiceHandler) TraceNetwork(context.Context, *v1.TraceNetworkRequest) (*v1.TraceNetworkResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.TraceNetwork is not implemented"))

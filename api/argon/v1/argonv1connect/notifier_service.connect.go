@@ -35,21 +35,6 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// NotifierServiceCreateNotifierProcedure is the fully-qualified name of the NotifierService's
-	// CreateNotifier RPC.
-	NotifierServiceCreateNotifierProcedure = "/argon.v1.NotifierService/CreateNotifier"
-	// NotifierServiceListNotifiersProcedure is the fully-qualified name of the NotifierService's
-	// ListNotifiers RPC.
-	NotifierServiceListNotifiersProcedure = "/argon.v1.NotifierService/ListNotifiers"
-	// NotifierServiceGetNotifierProcedure is the fully-qualified name of the NotifierService's
-	// GetNotifier RPC.
-	NotifierServiceGetNotifierProcedure = "/argon.v1.NotifierService/GetNotifier"
-	// NotifierServiceSetNotifierProcedure is the fully-qualified name of the NotifierService's
-	// SetNotifier RPC.
-	NotifierServiceSetNotifierProcedure = "/argon.v1.NotifierService/SetNotifier"
-	// NotifierServiceRemoveNotifierProcedure is the fully-qualified name of the NotifierService's
-	// RemoveNotifier RPC.
-	NotifierServiceRemoveNotifierProcedure = "/argon.v1.NotifierService/RemoveNotifier"
 	// NotifierServiceTestNotifierProcedure is the fully-qualified name of the NotifierService's
 	// TestNotifier RPC.
 	NotifierServiceTestNotifierProcedure = "/argon.v1.NotifierService/TestNotifier"
@@ -57,11 +42,6 @@ const (
 
 // NotifierServiceClient is a client for the argon.v1.NotifierService service.
 type NotifierServiceClient interface {
-	CreateNotifier(context.Context, *v1.CreateNotifierRequest) (*v1.CreateNotifierResponse, error)
-	ListNotifiers(context.Context, *v1.ListNotifiersRequest) (*v1.ListNotifiersResponse, error)
-	GetNotifier(context.Context, *v1.GetNotifierRequest) (*v1.GetNotifierResponse, error)
-	SetNotifier(context.Context, *v1.SetNotifierRequest) (*v1.SetNotifierResponse, error)
-	RemoveNotifier(context.Context, *v1.RemoveNotifierRequest) (*v1.RemoveNotifierResponse, error)
 	// Sends a test message.
 	TestNotifier(context.Context, *v1.TestNotifierRequest) (*v1.TestNotifierResponse, error)
 }
@@ -77,36 +57,6 @@ func NewNotifierServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 	baseURL = strings.TrimRight(baseURL, "/")
 	notifierServiceMethods := v1.File_argon_v1_notifier_service_proto.Services().ByName("NotifierService").Methods()
 	return &notifierServiceClient{
-		createNotifier: connect.NewClient[v1.CreateNotifierRequest, v1.CreateNotifierResponse](
-			httpClient,
-			baseURL+NotifierServiceCreateNotifierProcedure,
-			connect.WithSchema(notifierServiceMethods.ByName("CreateNotifier")),
-			connect.WithClientOptions(opts...),
-		),
-		listNotifiers: connect.NewClient[v1.ListNotifiersRequest, v1.ListNotifiersResponse](
-			httpClient,
-			baseURL+NotifierServiceListNotifiersProcedure,
-			connect.WithSchema(notifierServiceMethods.ByName("ListNotifiers")),
-			connect.WithClientOptions(opts...),
-		),
-		getNotifier: connect.NewClient[v1.GetNotifierRequest, v1.GetNotifierResponse](
-			httpClient,
-			baseURL+NotifierServiceGetNotifierProcedure,
-			connect.WithSchema(notifierServiceMethods.ByName("GetNotifier")),
-			connect.WithClientOptions(opts...),
-		),
-		setNotifier: connect.NewClient[v1.SetNotifierRequest, v1.SetNotifierResponse](
-			httpClient,
-			baseURL+NotifierServiceSetNotifierProcedure,
-			connect.WithSchema(notifierServiceMethods.ByName("SetNotifier")),
-			connect.WithClientOptions(opts...),
-		),
-		removeNotifier: connect.NewClient[v1.RemoveNotifierRequest, v1.RemoveNotifierResponse](
-			httpClient,
-			baseURL+NotifierServiceRemoveNotifierProcedure,
-			connect.WithSchema(notifierServiceMethods.ByName("RemoveNotifier")),
-			connect.WithClientOptions(opts...),
-		),
 		testNotifier: connect.NewClient[v1.TestNotifierRequest, v1.TestNotifierResponse](
 			httpClient,
 			baseURL+NotifierServiceTestNotifierProcedure,
@@ -118,57 +68,7 @@ func NewNotifierServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 
 // notifierServiceClient implements NotifierServiceClient.
 type notifierServiceClient struct {
-	createNotifier *connect.Client[v1.CreateNotifierRequest, v1.CreateNotifierResponse]
-	listNotifiers  *connect.Client[v1.ListNotifiersRequest, v1.ListNotifiersResponse]
-	getNotifier    *connect.Client[v1.GetNotifierRequest, v1.GetNotifierResponse]
-	setNotifier    *connect.Client[v1.SetNotifierRequest, v1.SetNotifierResponse]
-	removeNotifier *connect.Client[v1.RemoveNotifierRequest, v1.RemoveNotifierResponse]
-	testNotifier   *connect.Client[v1.TestNotifierRequest, v1.TestNotifierResponse]
-}
-
-// CreateNotifier calls argon.v1.NotifierService.CreateNotifier.
-func (c *notifierServiceClient) CreateNotifier(ctx context.Context, req *v1.CreateNotifierRequest) (*v1.CreateNotifierResponse, error) {
-	response, err := c.createNotifier.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListNotifiers calls argon.v1.NotifierService.ListNotifiers.
-func (c *notifierServiceClient) ListNotifiers(ctx context.Context, req *v1.ListNotifiersRequest) (*v1.ListNotifiersResponse, error) {
-	response, err := c.listNotifiers.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetNotifier calls argon.v1.NotifierService.GetNotifier.
-func (c *notifierServiceClient) GetNotifier(ctx context.Context, req *v1.GetNotifierRequest) (*v1.GetNotifierResponse, error) {
-	response, err := c.getNotifier.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetNotifier calls argon.v1.NotifierService.SetNotifier.
-func (c *notifierServiceClient) SetNotifier(ctx context.Context, req *v1.SetNotifierRequest) (*v1.SetNotifierResponse, error) {
-	response, err := c.setNotifier.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// RemoveNotifier calls argon.v1.NotifierService.RemoveNotifier.
-func (c *notifierServiceClient) RemoveNotifier(ctx context.Context, req *v1.RemoveNotifierRequest) (*v1.RemoveNotifierResponse, error) {
-	response, err := c.removeNotifier.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
+	testNotifier *connect.Client[v1.TestNotifierRequest, v1.TestNotifierResponse]
 }
 
 // TestNotifier calls argon.v1.NotifierService.TestNotifier.
@@ -182,11 +82,6 @@ func (c *notifierServiceClient) TestNotifier(ctx context.Context, req *v1.TestNo
 
 // NotifierServiceHandler is an implementation of the argon.v1.NotifierService service.
 type NotifierServiceHandler interface {
-	CreateNotifier(context.Context, *v1.CreateNotifierRequest) (*v1.CreateNotifierResponse, error)
-	ListNotifiers(context.Context, *v1.ListNotifiersRequest) (*v1.ListNotifiersResponse, error)
-	GetNotifier(context.Context, *v1.GetNotifierRequest) (*v1.GetNotifierResponse, error)
-	SetNotifier(context.Context, *v1.SetNotifierRequest) (*v1.SetNotifierResponse, error)
-	RemoveNotifier(context.Context, *v1.RemoveNotifierRequest) (*v1.RemoveNotifierResponse, error)
 	// Sends a test message.
 	TestNotifier(context.Context, *v1.TestNotifierRequest) (*v1.TestNotifierResponse, error)
 }
@@ -198,36 +93,6 @@ type NotifierServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewNotifierServiceHandler(svc NotifierServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	notifierServiceMethods := v1.File_argon_v1_notifier_service_proto.Services().ByName("NotifierService").Methods()
-	notifierServiceCreateNotifierHandler := connect.NewUnaryHandlerSimple(
-		NotifierServiceCreateNotifierProcedure,
-		svc.CreateNotifier,
-		connect.WithSchema(notifierServiceMethods.ByName("CreateNotifier")),
-		connect.WithHandlerOptions(opts...),
-	)
-	notifierServiceListNotifiersHandler := connect.NewUnaryHandlerSimple(
-		NotifierServiceListNotifiersProcedure,
-		svc.ListNotifiers,
-		connect.WithSchema(notifierServiceMethods.ByName("ListNotifiers")),
-		connect.WithHandlerOptions(opts...),
-	)
-	notifierServiceGetNotifierHandler := connect.NewUnaryHandlerSimple(
-		NotifierServiceGetNotifierProcedure,
-		svc.GetNotifier,
-		connect.WithSchema(notifierServiceMethods.ByName("GetNotifier")),
-		connect.WithHandlerOptions(opts...),
-	)
-	notifierServiceSetNotifierHandler := connect.NewUnaryHandlerSimple(
-		NotifierServiceSetNotifierProcedure,
-		svc.SetNotifier,
-		connect.WithSchema(notifierServiceMethods.ByName("SetNotifier")),
-		connect.WithHandlerOptions(opts...),
-	)
-	notifierServiceRemoveNotifierHandler := connect.NewUnaryHandlerSimple(
-		NotifierServiceRemoveNotifierProcedure,
-		svc.RemoveNotifier,
-		connect.WithSchema(notifierServiceMethods.ByName("RemoveNotifier")),
-		connect.WithHandlerOptions(opts...),
-	)
 	notifierServiceTestNotifierHandler := connect.NewUnaryHandlerSimple(
 		NotifierServiceTestNotifierProcedure,
 		svc.TestNotifier,
@@ -236,16 +101,6 @@ func NewNotifierServiceHandler(svc NotifierServiceHandler, opts ...connect.Handl
 	)
 	return "/argon.v1.NotifierService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case NotifierServiceCreateNotifierProcedure:
-			notifierServiceCreateNotifierHandler.ServeHTTP(w, r)
-		case NotifierServiceListNotifiersProcedure:
-			notifierServiceListNotifiersHandler.ServeHTTP(w, r)
-		case NotifierServiceGetNotifierProcedure:
-			notifierServiceGetNotifierHandler.ServeHTTP(w, r)
-		case NotifierServiceSetNotifierProcedure:
-			notifierServiceSetNotifierHandler.ServeHTTP(w, r)
-		case NotifierServiceRemoveNotifierProcedure:
-			notifierServiceRemoveNotifierHandler.ServeHTTP(w, r)
 		case NotifierServiceTestNotifierProcedure:
 			notifierServiceTestNotifierHandler.ServeHTTP(w, r)
 		default:
@@ -256,26 +111,6 @@ func NewNotifierServiceHandler(svc NotifierServiceHandler, opts ...connect.Handl
 
 // UnimplementedNotifierServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedNotifierServiceHandler struct{}
-
-func (UnimplementedNotifierServiceHandler) CreateNotifier(context.Context, *v1.CreateNotifierRequest) (*v1.CreateNotifierResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.CreateNotifier is not implemented"))
-}
-
-func (UnimplementedNotifierServiceHandler) ListNotifiers(context.Context, *v1.ListNotifiersRequest) (*v1.ListNotifiersResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.ListNotifiers is not implemented"))
-}
-
-func (UnimplementedNotifierServiceHandler) GetNotifier(context.Context, *v1.GetNotifierRequest) (*v1.GetNotifierResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.GetNotifier is not implemented"))
-}
-
-func (UnimplementedNotifierServiceHandler) SetNotifier(context.Context, *v1.SetNotifierRequest) (*v1.SetNotifierResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.SetNotifier is not implemented"))
-}
-
-func (UnimplementedNotifierServiceHandler) RemoveNotifier(context.Context, *v1.RemoveNotifierRequest) (*v1.RemoveNotifierResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.RemoveNotifier is not implemented"))
-}
 
 func (UnimplementedNotifierServiceHandler) TestNotifier(context.Context, *v1.TestNotifierRequest) (*v1.TestNotifierResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NotifierService.TestNotifier is not implemented"))

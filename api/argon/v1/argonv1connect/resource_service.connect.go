@@ -68,7 +68,8 @@ type ResourceServiceClient interface {
 	CreateResource(context.Context, *v1.CreateResourceRequest) (*v1.CreateResourceResponse, error)
 	// Changes a resource. The result must satisfy the same rules as a new resource.
 	UpdateResource(context.Context, *v1.UpdateResourceRequest) (*v1.UpdateResourceResponse, error)
-	// Deletes a resource. It fails with ERROR_REASON_IN_USE if another resource needs it.
+	// Deletes a resource. It fails with ERROR_REASON_IN_USE if another resource needs it. A resource that
+	// needs cleanup remains for some time, with meta.deleting set.
 	DeleteResource(context.Context, *v1.DeleteResourceRequest) (*v1.DeleteResourceResponse, error)
 }
 
@@ -195,7 +196,8 @@ type ResourceServiceHandler interface {
 	CreateResource(context.Context, *v1.CreateResourceRequest) (*v1.CreateResourceResponse, error)
 	// Changes a resource. The result must satisfy the same rules as a new resource.
 	UpdateResource(context.Context, *v1.UpdateResourceRequest) (*v1.UpdateResourceResponse, error)
-	// Deletes a resource. It fails with ERROR_REASON_IN_USE if another resource needs it.
+	// Deletes a resource. It fails with ERROR_REASON_IN_USE if another resource needs it. A resource that
+	// needs cleanup remains for some time, with meta.deleting set.
 	DeleteResource(context.Context, *v1.DeleteResourceRequest) (*v1.DeleteResourceResponse, error)
 }
 

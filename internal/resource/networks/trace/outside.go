@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -155,7 +156,7 @@ func (w *walk) floatingSource(p attachment, by Route) string {
 
 // targetFloatingIP returns the floating IP that has the destination address, or nil if there is
 // none.
-func (w *walk) targetFloatingIP() *argonv1.FloatingIP {
+func (w *walk) targetFloatingIP() *catalogv1.FloatingIP {
 	for a := range w.st.FloatingIPs.Values() {
 		if slices.Contains(a.GetSpec().GetIps(), w.To.Address.String()) {
 			return a
@@ -165,7 +166,7 @@ func (w *walk) targetFloatingIP() *argonv1.FloatingIP {
 }
 
 // viaFloatingIP traces the packet through a floating IP to its machine.
-func (w *walk) viaFloatingIP(a *argonv1.FloatingIP) bool {
+func (w *walk) viaFloatingIP(a *catalogv1.FloatingIP) bool {
 	on := w.st.Servers.Get(w.From.GetAssignment().GetServerId())
 	if !w.egress(on, nil) {
 		return false

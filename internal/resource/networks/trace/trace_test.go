@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -34,7 +35,7 @@ func cluster() *catalog.State {
 		"192.0.2.50": {MachineId: "db"}, "192.0.2.51": {MachineId: "db", Ports: []*argonv1.FloatingIPPort{{Port: 80}}}, "192.0.2.52": {MachineId: "off"},
 		"192.0.2.53": {MachineId: "web", Ports: []*argonv1.FloatingIPPort{{Port: 80}}},
 	} {
-		st.FloatingIPs.Put(ip, &argonv1.FloatingIP{Meta: named("at" + ip[8:]), Spec: &argonv1.FloatingIPSpec{NetworkId: "office", Ips: []string{ip}, To: to}})
+		st.FloatingIPs.Put(ip, &catalogv1.FloatingIP{Meta: named("at" + ip[8:]), Spec: &argonv1.FloatingIPSpec{NetworkId: "office", Ips: []string{ip}, To: to}})
 	}
 	for name, address := range map[string]string{"s1": "192.0.2.1", "s2": "192.0.2.2", "s3": "192.0.2.3"} {
 		st.Servers.Put(name, &argonv1.Server{Meta: named(name), Roles: record.AllRoles(), Address: address})
@@ -42,7 +43,7 @@ func cluster() *catalog.State {
 			st.Leases.Put(name, &argonv1.Lease{ServerId: name})
 		}
 	}
-	for i, n := range []*argonv1.Network{
+	for i, n := range []*catalogv1.Network{
 		{Meta: named("shop"), Spec: overlay(&argonv1.Overlay{Subnets: []string{"10.1.0.0/24"}})},
 		{Meta: named("lab"), Spec: overlay(&argonv1.Overlay{Subnets: []string{"10.2.0.0/24"}, Isolated: true})},
 		{Meta: named("routed"), Spec: overlay(&argonv1.Overlay{Subnets: []string{"10.3.0.0/24"}, NoNat: true})},
@@ -91,7 +92,7 @@ func rules(st *catalog.State) {
 		return []*argonv1.FirewallPeer{{Kind: &argonv1.FirewallPeer_MachineId{MachineId: machine}}}
 	}
 	const allow, deny = argonv1.FirewallAction_FIREWALL_ACTION_ALLOW, argonv1.FirewallAction_FIREWALL_ACTION_DENY
-	for i, r := range []*argonv1.FirewallRule{
+	for i, r := range []*catalogv1.FirewallRule{
 		{Meta: named("web-db"), Spec: &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: allow, From: one("web"), To: one("db"), Ports: []*argonv1.PortRange{{First: 5432}}}},
 		{Meta: named("no-db"), Spec: &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: deny, To: one("db")}},
 		{Meta: named("no-smtp"), Spec: &argonv1.FirewallRuleSpec{NetworkId: "shop", Action: deny, Egress: true, From: one("web"), Ports: []*argonv1.PortRange{{First: 25}}}},

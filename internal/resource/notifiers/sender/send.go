@@ -16,6 +16,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -46,12 +47,12 @@ func (m message) lines() (lines []string) {
 }
 
 // SecretName returns the name of the internal secret that holds a notifier's password or token.
-func SecretName(n *argonv1.Notifier) string {
+func SecretName(n *catalogv1.Notifier) string {
 	return "notifier-" + strings.ToLower(n.GetMeta().GetId())
 }
 
 // URLSecretName returns the name of the internal secret that holds a notifier's webhook URL.
-func URLSecretName(n *argonv1.Notifier) string { return SecretName(n) + "-url" }
+func URLSecretName(n *catalogv1.Notifier) string { return SecretName(n) + "-url" }
 
 // RedactedPath replaces the path and the query of a webhook URL in records and responses.
 const RedactedPath = "/[redacted]"
@@ -59,7 +60,7 @@ const RedactedPath = "/[redacted]"
 // OpenSpec returns a copy of a notifier's spec with the full webhook URL. A record from an earlier
 // version holds that URL itself.
 func OpenSpec(
-	ctx context.Context, env *resource.Env, st *catalog.State, n *argonv1.Notifier,
+	ctx context.Context, env *resource.Env, st *catalog.State, n *catalogv1.Notifier,
 ) (*argonv1.NotifierSpec, error) {
 	spec := proto.CloneOf(n.GetSpec())
 	if spec.GetWebhookUrl() != Endpoint(spec)+RedactedPath {
@@ -75,7 +76,7 @@ func OpenSpec(
 
 // Send delivers one message, which is a test if it has no incidents. Its error contains neither the webhook's path nor
 // the secret.
-func Send(ctx context.Context, env *resource.Env, st *catalog.State, n *argonv1.Notifier, firing, resolved []*argonv1.Incident) error {
+func Send(ctx context.Context, env *resource.Env, st *catalog.State, n *catalogv1.Notifier, firing, resolved []*argonv1.Incident) error {
 	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()
 	credential, err := secrets.OpenInternal(ctx, env.Secrets, st, SecretName(n))

@@ -1,7 +1,8 @@
 import { rpc } from "@/api/rpc";
 import { type Live, live, names } from "@/api/store";
-import { action, creation, type Field, nameField, on, removal } from "@/lib/action";
+import { action, type Field } from "@/lib/action";
 import { commaList, match } from "@/lib/parse";
+import { resourceKind } from "@/lib/resource";
 import { Firewall } from "@/pages/networks/firewall";
 import { col } from "@/ui/columns";
 import { Bullets, Notices } from "@/ui/display";
@@ -15,22 +16,15 @@ const workloads = () => [
 ];
 const machineNames = (project: string) => names(live.machine.in(project));
 
-const createNetwork = () =>
-  action(rpc.network.createNetwork, {
-    ...creation("network"),
-    fields: {
-      name: nameField,
+const networks = resourceKind("network", {
+command: "network", fields: () => ({
       subnets: { label: "Subnets", flag: "subnet", placeholder: "Automatic" },
       bridge: { label: "Host bridge", flag: "bridge", placeholder: "None (overlay network)" },
       vlan: { label: "VLAN", type: "number", flag: "vlan", when: (v) => v.bridge },
       range: { label: "Address range", flag: "range", when: (v) => v.bridge },
       gateway: { label: "Gateway", flag: "gateway", when: (v) => v.bridge },
       mtu: { label: "MTU", type: "number", flag: "mtu", placeholder: "Automatic", when: (v) => !v.bridge },
-      isolated: { label: "Block outbound traffic", type: "checkbox", flag: "isolated", when: (v) => !v.bridge },
-    },
-    request: (v) => ({
-      name: v.name,
-      spec: {
+      isolated: { label: "Block outbound traffic", type: "checkbox", flag: "isolated", when: (v) => !v.bridge },}), spec: (v) => ({
         kind: v.bridge
           ? {
               case: "bridged" as const,
@@ -45,30 +39,24 @@ const createNetwork = () =>
           : {
               case: "overlay" as const,
               value: { subnets: commaList(v.subnets), isolated: !!v.isolated, mtu: Number(v.mtu) },
-            },
-      },
-    }),
-  });
+            },})});
 
 function Networks() {
   return (
     <List<Live<"network">>
       label="networks"
       rows={live.network.visible}
-      actions={[createNetwork()]}
+      actions={[networks.create("Create network")]}
       menu={(n) => [
-        action(
-          rpc.network.removeNetwork,
-          removal(n, "network", "The network's configuration is lost, and its subnets are released."),
-        ),
+        networks.remove(n.record, "The network's configuration is lost, and its subnets are released."),
       ]}
       columns={[
         col.name(),
         col.project(),
         col.text("Type", (n) => n.record.spec?.kind.case, 90),
         col.tags("Subnets", (n) => n.record.spec?.kind.value?.subnets),
-        col.text("NICs", (n) => n.view.interfaces, 70),
-        col.text("Warnings", (n) => [...n.view.problems, ...n.view.warnings].join("; ")),
+        col.text("NICs", (n) => n.record.status?.interfaces, 70),
+        col.text("Warnings", (n) => [n.record.status?.problems, n.record.status?.warnings].flat().join("; ")),
       ]}
     />
   );
@@ -128,39 +116,31 @@ function FloatingIPs() {
     hint: "MACHINE[:PORT[/udp],...]",
   };
   const target = (f: Live<"floatingIp">) =>
-    [f.view.machine, f.record.spec?.to?.ports.map((p) => p.port + (p.udp ? "/udp" : "")).join()]
+    [f.record.spec?.to?.machineId, f.record.spec?.to?.ports.map((p) => p.port + (p.udp ? "/udp" : "")).join()]
       .filter(Boolean)
       .join(":");
-  const add = action(rpc.floatingIp.createFloatingIP, {
-    ...creation("floating-ip", "Create floating IP"),
-    fields: {
-      name: nameField,
+  const floatingIPs = resourceKind("floatingIp", {
+command: "floating-ip", fields: () => ({
       network: { label: "Bridged network", flag: "network", required: true, options: bridgedNetworks },
       ip: { label: "IP address", type: "commas", flag: "ip", required: true },
-      to,
-    },
-    request: (v) => ({ name: v.name, spec: { networkId: v.network, ips: commaList(v.ip), to: parseTarget(v.to) } }),
+      to,}), spec: (v) => ({ networkId: v.network, ips: commaList(v.ip), to: parseTarget(v.to) }),
   });
   return (
     <List<Live<"floatingIp">>
       label="floating IPs"
       rows={live.floatingIp.visible}
-      actions={[add]}
+      actions={[floatingIPs.create("Create floating IP")]}
       columns={[
         col.name(),
         col.project(),
         col.tags("Addresses", (f) => f.record.spec?.ips),
         col.text("Target", target),
-        col.server((f) => f.view.server),
-        col.text("Problem", (f) => f.view.problem),
+        col.server((f) => f.record.status?.server),
+        col.text("Problem", (f) => f.record.status?.problem),
       ]}
       menu={(f) => [
-        action(rpc.floatingIp.setFloatingIP, {
-          ...on(f, "Change target", "floating-ip set"),
-          fields: { to: { ...to, value: target(f) } },
-          request: (v) => ({ name: f.name, to: parseTarget(v.to) }),
-        }),
-        action(rpc.floatingIp.removeFloatingIP, removal(f, "floating-ip", "Connections to the address are dropped.")),
+        floatingIPs.update(f.meta, "Change target", { to: { ...to, value: target(f) } }, (v) => ({ to: parseTarget(v.to) })),
+floatingIPs.remove(f.record, "Connections to the address are dropped."),
       ]}
     />
   );

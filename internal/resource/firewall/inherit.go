@@ -1,15 +1,18 @@
-package networks
+package firewall
 
 import (
+	"context"
 	"net/netip"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // This file keeps firewall rules effective for clones and restored workloads, which have new IDs.
@@ -29,7 +32,7 @@ func (s Successors) AddAddresses(original *argonv1.Machine, id string) {
 
 // Of returns the sorted IDs of the successors of the machines that a peer in network n selects by ID or by address.
 // A peer that covers a whole subnet of n has no successors.
-func (s Successors) Of(p *argonv1.FirewallPeer, n *argonv1.Network) (ids []string) {
+func (s Successors) Of(p *argonv1.FirewallPeer, n *catalogv1.Network) (ids []string) {
 	if id := s[p.GetMachineId()]; id != "" {
 		return []string{id}
 	}
@@ -47,7 +50,8 @@ func (s Successors) Of(p *argonv1.FirewallPeer, n *argonv1.Network) (ids []strin
 // InheritRules adds the successors to the deny rules that select their originals in a network. If takeOver is
 // set, a successor whose original is not in the network instead replaces the original in all rules. The rules of
 // a shared network belong to another project, and stay as they are.
-func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID string, takeOver bool) error {
+func (s Successors) InheritRules(ctx context.Context, w standard.Write, networkID string, takeOver bool) error {
+	st := w.State
 	absent := func(p *argonv1.FirewallPeer) bool { return IsAbsent(st, p, networkID) }
 	for old := range st.RulesFor(networkID) {
 		if !st.Owns(old) {
@@ -68,63 +72,34 @@ func (s Successors) InheritRules(st *catalog.State, txn *catalog.Txn, networkID 
 					}
 				}
 			}
-			if len(*side)+len(added) > maxRulePeers {
-				*side = slices.DeleteFunc(*side, absent)
+			kept := slices.Clip(*side)
+			*side = append(kept, added...)
+			if len(added) > 0 && standard.Validate(Kind(), r) != nil { // The list has become too long.
+				*side = append(slices.DeleteFunc(kept, absent), added...)
 			}
-			*side = append(*side, added...)
 		}
 		if proto.Equal(old, r) {
 			continue
 		}
-		if err := checkRule(st, r, r.GetSpec()); err != nil {
+		if _, err := w.Update(ctx, Kind(), r, schema.SpecPath); err != nil {
 			return err
 		}
-		txn.Put(r)
 	}
 	return nil
 }
 
 // InheritDenyRules adds a clone to the deny rules that select its source by name or by address. The clone must be
-// in txn.
-func InheritDenyRules(st *catalog.State, txn *catalog.Txn, source, clone *argonv1.Machine) error {
-	st, _ = txn.Preview(st)
+// in the transaction.
+func InheritDenyRules(ctx context.Context, w standard.Write, source, clone *argonv1.Machine) error {
+	w.State, _ = w.Txn.Preview(w.State)
 	s := Successors{source.GetMeta().GetId(): clone.GetMeta().GetId()}
 	s.AddAddresses(source, clone.GetMeta().GetId())
 	for _, id := range record.NetworksOf(clone.GetSpec()) {
-		if err := s.InheritRules(st, txn, id, false); err != nil {
+		if err := s.InheritRules(ctx, w, id, false); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// JoinsNetwork reports whether next has a NIC in a network, or in user mode, where current has none.
-func JoinsNetwork(current, next *argonv1.MachineSpec) bool {
-	return slices.ContainsFunc(next.GetNetworks(), func(nic *argonv1.NetworkInterface) bool {
-		return !record.HasNIC(current, nic.GetNetworkId())
-	})
-}
-
-// KeepAntiSpoofing gives each saved NIC the anti-spoofing exceptions and the VLANs that the NIC has now. A NIC
-// that was removed since gets none. KeepAntiSpoofing reports whether it has changed a NIC.
-func KeepAntiSpoofing(saved, current []*argonv1.NetworkInterface) (changed bool) {
-	current = slices.Clone(current)
-	for _, nic := range saved {
-		// The NICs in an app's template have no MAC addresses, and are matched in order.
-		i := slices.IndexFunc(current, func(n *argonv1.NetworkInterface) bool {
-			return n.GetNetworkId() == nic.GetNetworkId() && n.GetMac() == nic.GetMac()
-		})
-		var now *argonv1.NetworkInterface
-		if i >= 0 {
-			now = current[i]
-			current = slices.Delete(current, i, i+1)
-		}
-		before := proto.CloneOf(nic)
-		nic.AllowedIps, nic.AllowedMacs = now.GetAllowedIps(), now.GetAllowedMacs()
-		nic.NoAntiSpoofing, nic.TrunkVlans = now.GetNoAntiSpoofing(), now.GetTrunkVlans()
-		changed = changed || !proto.Equal(before, nic)
-	}
-	return changed
 }
 
 // IsAbsent reports whether a peer names a machine that was removed or is not in the network.
@@ -139,25 +114,4 @@ func specOf(st *catalog.State, id string) *argonv1.MachineSpec {
 		return st.Apps.Get(appID).GetSpec().GetTemplate()
 	}
 	return st.Machines.Get(id).GetSpec()
-}
-
-// PlanRestoredRule validates a rule from a backup, and adds it to a transaction. The rule may name machines
-// that have not been restored yet.
-func PlanRestoredRule(st *catalog.State, txn *catalog.Txn, name string, spec *argonv1.FirewallRuleSpec) error {
-	if err := resource.CheckName("rule", name); err != nil {
-		return err
-	}
-	n, ok := resource.ByNameOrID(st, &st.Networks, spec.GetNetworkId())
-	if !ok {
-		return resource.NotFound("network", spec.GetNetworkId())
-	}
-	r := &argonv1.FirewallRule{Meta: st.NewMeta(name), Spec: spec}
-	machines := slices.DeleteFunc(record.Peers(spec), func(p *argonv1.FirewallPeer) bool {
-		return p.GetMachineId() == ""
-	})
-	if err := checkRule(st, r, &argonv1.FirewallRuleSpec{To: machines}); err != nil {
-		return err
-	}
-	txn.Create(r).Touch(proto.CloneOf(n)).Touch(proto.CloneOf(resource.OldestServer(st))) // See CreateFirewallRule.
-	return nil
 }

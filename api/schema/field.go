@@ -1,0 +1,88 @@
+package schema
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/descriptorpb"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// IsComputed reports whether the cluster chooses the value of a field that the client leaves empty.
+func IsComputed(f protoreflect.FieldDescriptor) bool {
+	return proto.GetExtension(f.Options(), argonv1.E_Computed).(bool)
+}
+
+// IsImmutable reports whether a field keeps the value that it had at the creation of its resource.
+func IsImmutable(f protoreflect.FieldDescriptor) bool {
+	return proto.GetExtension(f.Options(), argonv1.E_Immutable).(bool)
+}
+
+// IsSecret reports whether a field can be written but not read.
+func IsSecret(f protoreflect.FieldDescriptor) bool {
+	return f.Options().(*descriptorpb.FieldOptions).GetDebugRedact()
+}
+
+// RefersTo returns the declaration of a reference, or nil for another field.
+func RefersTo(f protoreflect.FieldDescriptor) *argonv1.Reference {
+	return proto.GetExtension(f.Options(), argonv1.E_RefersTo).(*argonv1.Reference)
+}
+
+// Field is a field in a spec that a mask can name.
+type Field struct {
+	protoreflect.FieldDescriptor
+	// Path starts with "spec.".
+	Path string
+	// parents lead from the spec to the message that has the field.
+	parents []protoreflect.FieldDescriptor
+}
+
+// Fields returns the matching fields in the spec of a resource or a record. It does not look into lists and maps.
+func Fields(r Object, matches func(protoreflect.FieldDescriptor) bool) (found []Field) {
+	var visit func(d protoreflect.MessageDescriptor, path string, parents []protoreflect.FieldDescriptor)
+	visit = func(d protoreflect.MessageDescriptor, path string, parents []protoreflect.FieldDescriptor) {
+		for i := range d.Fields().Len() {
+			switch f := d.Fields().Get(i); {
+			case matches(f):
+				found = append(found, Field{f, path + "." + f.TextName(), parents})
+			case !isLeafField(f):
+				visit(f.Message(), path+"."+f.TextName(), append(slices.Clip(parents), f))
+			}
+		}
+	}
+	visit(Spec(r).ProtoReflect().Descriptor(), SpecPath, nil)
+	return found
+}
+
+// in returns the message of r that has the field. The message is invalid if r lacks it.
+func (f Field) in(r Object) protoreflect.Message {
+	m := Spec(r).ProtoReflect()
+	for _, parent := range f.parents {
+		m = m.Get(parent).Message()
+	}
+	return m
+}
+
+// IsSet reports whether the field is populated in r.
+func (f Field) IsSet(r Object) bool { return f.in(r).Has(f.FieldDescriptor) }
+
+// Equal reports whether the field has the same value in a and b.
+func (f Field) Equal(a, b Object) bool {
+	return f.in(a).Get(f.FieldDescriptor).Equal(f.in(b).Get(f.FieldDescriptor))
+}
+
+// Clear unsets the field in r.
+func (f Field) Clear(r Object) {
+	if f.IsSet(r) {
+		f.in(r).Clear(f.FieldDescriptor)
+	}
+}
+
+// Inherit copies the field from another object, if r has the message that contains the field but leaves it unset.
+func (f Field) Inherit(r, from Object) {
+	if f.in(r).IsValid() && !f.IsSet(r) && f.IsSet(from) {
+		f.in(r).Set(f.FieldDescriptor, f.in(proto.CloneOf(from)).Get(f.FieldDescriptor))
+	}
+}
