@@ -88,7 +88,9 @@ func Create(ctx context.Context, cli *clientv3.Client, c *argonv1.Cluster) (*Sto
 	if err != nil {
 		return nil, fmt.Errorf("catalog: encode cluster record: %w", err)
 	}
-	res, err := etcd{Client: cli}.Txn(ctx, []clientv3.Cmp{absent(schemaKey)}, []clientv3.Op{
+	s := NewStore(cli)
+	s.etcd.settings.Store(proto.CloneOf(c.GetSettings())) // A long lease extends the timeouts from the start.
+	res, err := s.etcd.Txn(ctx, []clientv3.Cmp{absent(schemaKey)}, []clientv3.Op{
 		clientv3.OpPut(schemaKey, strconv.Itoa(SchemaVersion)),
 		clientv3.OpPut(clusterKey, string(value)),
 	}, nil)
@@ -98,7 +100,7 @@ func Create(ctx context.Context, cli *clientv3.Client, c *argonv1.Cluster) (*Sto
 	if !res.Succeeded {
 		return nil, fmt.Errorf("catalog: create cluster: %w", ErrExists)
 	}
-	return NewStore(cli), nil
+	return s, nil
 }
 
 // Open opens a cluster's catalog. It returns ErrNoCluster if there is none, and ErrSchema if its

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
 
 func TestTimeoutGrowsWithTheLease(t *testing.T) {
@@ -42,4 +43,15 @@ func TestRequestTimeoutFollowsTheView(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestNewCatalogHasTheTimeoutOfItsLease(t *testing.T) {
+	settings := &argonv1.Settings{Lease: durationpb.New(time.Minute)}
+	s, err := Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "c", Settings: settings})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := s.etcd.requestTimeout(); got != 20*time.Second {
+		t.Errorf("got %v, want 20s", got)
+	}
 }
