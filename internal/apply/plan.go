@@ -166,6 +166,7 @@ func (p *State) checkReferences(d *Document, desired []*Document) error {
 		}
 		switch {
 		case slices.Contains(had, r), p.unread[r.Kind]:
+		case kindNamed(d.Kind).clusterWide() && catalog.OwnedByProjects(r.Kind): // it may be in another project
 		case p.names[object(r.Kind, r.Name)] != "", has(r.Kind, r.Name), r.Kind == catalog.KindNetwork && r.Name == "":
 		case r.Kind == catalog.KindMachine && (has(kindShare, r.Name) || has(catalog.KindApp, r.Name) || has(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))):
 		case r.Kind == "app image" && r.Name != "": // it may be in a registry, or in a file that the client imports

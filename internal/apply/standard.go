@@ -75,7 +75,9 @@ func nestFields(r schema.Object, fields map[string]any) (map[string]any, error) 
 	}
 	spec, _ := fields[schema.SpecPath].(map[string]any)
 	for _, f := range schema.Fields(r, schema.IsSecret) {
-		move(f, spec)
+		if f.Path == schema.SpecPath+"."+f.TextName() {
+			move(f, spec)
+		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(fields)) {
 		if key != schema.SpecPath {

@@ -58,12 +58,18 @@ func rounds(actions []Action) (all [][]Action) {
 	next := map[string]int{} // by record ID: the first round that does not yet use the record
 	for _, a := range actions {
 		round := 0
-		records := slices.Concat(a.Create, a.Put, a.Delete)
-		for _, r := range records {
-			round = max(round, next[idOf(r)])
+		var ids []string
+		for _, r := range slices.Concat(a.Create, a.Put, a.Delete) {
+			ids = append(ids, idOf(r))
 		}
-		for _, r := range records {
-			next[idOf(r)] = round + 1
+		if a.serialize { // In one transaction, two such actions would not conflict.
+			ids = append(ids, "serialized")
+		}
+		for _, id := range ids {
+			round = max(round, next[id])
+		}
+		for _, id := range ids {
+			next[id] = round + 1
 		}
 		if round == len(all) {
 			all = append(all, nil)

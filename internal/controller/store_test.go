@@ -78,3 +78,10 @@ func TestAppVolumeConflictsWithRemovalOfItsStore(t *testing.T) {
 		t.Errorf("a removal that saw no volumes returned %v, want a conflict", err)
 	}
 }
+
+// Two automatic rollbacks could otherwise take the same port.
+func TestSerializedActionsAreNotBatched(t *testing.T) {
+	if got := rounds([]Action{{serialize: true}, {}, {serialize: true}}); len(got) != 2 {
+		t.Errorf("got %d rounds, want 2", len(got))
+	}
+}

@@ -38,7 +38,7 @@ func TestBridgedNetworks(t *testing.T) {
 	}{
 		{"br0", resource.ReasonInUse, "network office"},
 		{"br7", resource.ReasonUnsuitable, "available devices: br0, br1"},
-		{"", resource.ReasonInvalid, "specify the bridge"},
+		{"", resource.ReasonInvalid, "bridge: value is required"},
 	} {
 		if _, err := create("other", tc.bridge); reasonOf(err) != tc.want || !strings.Contains(err.Error(), tc.says) {
 			t.Errorf("bridge %q: %v, want %v", tc.bridge, err, tc.want)
@@ -164,7 +164,7 @@ func TestNICs(t *testing.T) {
 	refused(&argonv1.Bridged{Bridge: "eth7", Nic: true}, resource.ReasonUnsuitable, "available devices: eth0")
 	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, resource.ReasonUnsuitable, "module 8021q")
 	for says, peer := range map[string]*argonv1.BgpPeer{
-		"not a valid unicast IP address": {Address: "router", As: 64512, OwnAs: 64512}, "specify the AS numbers": {Address: "192.0.2.1", As: 64512},
+		"not a valid unicast IP address": {Address: "router", As: 64512, OwnAs: 64512}, "own_as: value is required": {Address: "192.0.2.1", As: 64512},
 	} {
 		refused(&argonv1.Bridged{Bridge: "eth0", Nic: true, BgpPeer: peer}, resource.ReasonInvalid, says)
 	}
@@ -179,6 +179,6 @@ func TestNICs(t *testing.T) {
 		t.Errorf("VLAN that server b does not support: %v", phones)
 	}
 	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, resource.ReasonInUse, "network phones")
-	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 4095}, resource.ReasonInvalid, "1 to 4094")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 4095}, resource.ReasonInvalid, "to 4094")
 	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 21, Nic: true}, resource.ReasonInvalid, "gets its own bridge")
 }

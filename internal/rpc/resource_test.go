@@ -302,7 +302,7 @@ func TestReferencesDecideDeletion(t *testing.T) {
 		meta, spec := &argonv1.Meta{Name: "web", Project: project}, &argonv1.MachineSpec{DevicePools: []string{"gpu", "gpu"}}
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{Meta: meta, Spec: spec}))
 	}
-	w.root.fails("used by machines web, shop/web", "DeleteResource", gpu)
+	w.root.fails("used by machines shop/web, web", "DeleteResource", gpu)
 	deletion := strings.Replace(manifest("{kind: device-pool, name: gpu}"), "{", `{"delete": true, `, 1)
 	if plan := w.root.in("old").ok("PlanApply", "%s", deletion); !plan.has("another project uses it") {
 		t.Errorf("plan: %s", plan)
@@ -379,6 +379,7 @@ func TestReferencesFollowRenames(t *testing.T) {
 		t.Errorf("after the renames: %s", r)
 	}
 	w.root.fails("spec.network_id cannot be changed", "UpdateFirewallRule", `{"name": "r", "spec": {"networkId": "net"}}`)
+	w.root.fails("priority", "UpdateFirewallRule", `{"name": "r", "updateMask": "spec.priority"}`)
 	w.root.fails("name cannot be changed", "UpdateFirewallRule", `{"name": "r", "newName": "s"}`)
 	w.root.ok("DeleteNetwork", `{"name": "net"}`)
 
@@ -392,7 +393,7 @@ func TestReferencesFollowRenames(t *testing.T) {
 func TestReplacingASpecKeepsSecretAndComputedFields(t *testing.T) {
 	w := newTenants(t)
 	w.addNetworks()
-	if n := w.root.ok("UpdateNetwork", `{"name": "net", "spec": {"overlay": {}}, "updateMask": "spec"}`); n.get("generation") != "1" {
+	if n := w.root.ok("UpdateNetwork", `{"name": "net", "spec": {}, "updateMask": "spec"}`); n.get("generation") != "1" {
 		t.Errorf("the subnets were not kept: %s", n)
 	}
 	const lan = `{"name": "lan", "updateMask": %q,
@@ -428,4 +429,20 @@ func TestConcurrentNetworksDoNotOverlap(t *testing.T) {
 	if outcomes[0] != nil || !errors.Is(outcomes[1], catalog.ErrConflict) {
 		t.Errorf("two plans from one state: got %v, want a success and a conflict", outcomes)
 	}
+}
+
+func TestMaskRemovesStoredSecret(t *testing.T) {
+	w := newTenants(t)
+	w.root.create("notifier", "n", `{"webhookUrl": "https://old.invalid/", "secret": "token"}`)
+	const move = `{"name": "n", "spec": {"webhookUrl": "https://new.invalid/"}}`
+	w.root.fails("the stored secret is for", "UpdateNotifier", move)
+	w.root.ok("UpdateNotifier", `{"name": "n", "updateMask": "spec.secret"}`)
+	w.root.ok("UpdateNotifier", move)
+}
+
+func TestProjectRemovalRespectsProtectedNetwork(t *testing.T) {
+	w := newTenants(t)
+	w.root.ok("CreateProject", `{"name": "new"}`)
+	w.root.in("new").ok("UpdateResource", "{%s}", resourceField("network", `"name": "default", "deletionProtection": true`, "{}"))
+	w.root.fails("deletion protection", "RemoveProject", `{"name": "new"}`)
 }

@@ -62,9 +62,17 @@ func TestOldDataCarriesOver(t *testing.T) {
 	c.do("device-pool create gpu --pci 10de:2204 --grant shop")
 	c.do("group create staff --oidc-group engineering")
 	c.do("role grant editor --group staff --project shop")
+	c.do("network create back --subnet 10.77.0.0/24 --isolated")
+	c.do("firewall create ssh --network back --from label:role=web --port 22 --deny")
+	c.do("notifier create chat --webhook http://127.0.0.1:1/token --delay 1h")
 	c.do("backup policy create nightly --schedule @yearly --keep-daily 7")
 	c.do("backup policy run nightly")
-	export := func(c *backupCluster) string { return c.do("get device-pool -o yaml") + c.do("get group -o yaml") }
+	export := func(c *backupCluster) (documents string) {
+		for _, what := range []string{"device-pool", "group", "network back", "firewall", "notifier"} {
+			documents += c.do("get " + what + " -o yaml")
+		}
+		return documents
+	}
 	before := export(c)
 	check := func(c *backupCluster) {
 		if after := export(c); after != before {

@@ -159,13 +159,14 @@ func (s Service) RemoveProject(ctx context.Context, req *argonv1.RemoveProjectRe
 			if owned := contents(st); len(owned) > 0 {
 				return resource.Errorf(resource.ReasonInUse, "%s is not empty: remove %s first", resource.Object{Kind: catalog.KindProject, Name: name}, strings.Join(owned, "; "))
 			}
+			w := standard.Write{Env: s.Env, State: st, Txn: txn}
 			network := catalog.Named(&st.Networks, record.DefaultNetwork)
 			if removed = network == nil; removed {
 				deleteTasks(st, txn.Delete(p), name)
-				return standard.Write{Env: s.Env, State: st, Txn: txn}.ReleaseReferences(ctx, catalog.KindProject, p.GetMeta())
+				return w.ReleaseReferences(ctx, catalog.KindProject, p.GetMeta())
 			}
-			txn.Delete(network)
-			return nil
+			_, err = w.Delete(ctx, networks.Kind(), network.GetMeta())
+			return err
 		})
 		if err != nil {
 			return nil, err

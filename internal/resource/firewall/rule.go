@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -33,9 +34,13 @@ func object(r *catalogv1.FirewallRule) resource.Object {
 }
 
 // checkNamesNoApp says how to select the instances of an app.
-func checkNamesNoApp(_ context.Context, w standard.Write, _, r *catalogv1.FirewallRule) error {
+func checkNamesNoApp(_ context.Context, w standard.Write, old, r *catalogv1.FirewallRule) error {
 	for _, p := range record.Peers(r.GetSpec()) {
 		name := p.GetMachineId()
+		hasName := func(ref schema.Reference) bool { return w.State.TargetName(ref) == name }
+		if slices.ContainsFunc(schema.References(old), hasName) {
+			continue // The instance of a singleton has the name of its app.
+		}
 		if catalog.Named(&w.State.Apps, name) != nil && catalog.Named(&w.State.Machines, name) == nil {
 			const advice = "give the app a label such as app=%[2]s, and write label:app=%[2]s"
 			return resource.Invalidf("%s: %s is an app, and rules select its instances by label: "+advice, object(r), name)
@@ -46,7 +51,7 @@ func checkNamesNoApp(_ context.Context, w standard.Write, _, r *catalogv1.Firewa
 
 func setDefaults(_ context.Context, st *catalog.State, r *catalogv1.FirewallRule) error {
 	s := r.GetSpec()
-	if s.GetPriority() == 0 {
+	if s.GetPriority() == 0 && !st.Firewall.Has(r.GetMeta().GetId()) {
 		for other := range st.RulesFor(tenancy.Network(st, s.GetNetworkId()).GetMeta().GetId()) {
 			s.Priority = max(s.GetPriority(), other.GetSpec().GetPriority())
 		}

@@ -74,7 +74,12 @@ func defaultNetwork(_ context.Context, st *catalog.State, n *catalogv1.Network) 
 	}
 	overlay := cmp.Or(n.GetSpec().GetOverlay(), &argonv1.Overlay{})
 	n.Spec.Kind = &argonv1.NetworkSpec_Overlay{Overlay: overlay}
-	if overlay.Encrypted == nil && n.GetVni() == 0 {
+	if stored := st.Networks.Get(n.GetMeta().GetId()).GetSpec().GetOverlay(); stored != nil {
+		overlay.Encrypted = cmp.Or(overlay.Encrypted, stored.Encrypted)
+		if len(overlay.GetSubnets()) == 0 {
+			overlay.Subnets = slices.Clone(stored.GetSubnets())
+		}
+	} else if overlay.Encrypted == nil {
 		overlay.Encrypted = new(encryptsInKernel(st))
 	}
 	if len(overlay.GetSubnets()) == 0 {

@@ -100,6 +100,7 @@ func (w Write) describeUsers(caller authz.Rights, users map[string][]schema.Obje
 			}
 			names = append(names, record.QualifiedName(r))
 		}
+		slices.Sort(names)
 		lists = append(lists, describe.Names(schema.Noun(kind), names))
 	}
 	return strings.Join(lists, " and ")

@@ -145,6 +145,8 @@ func keepOmitted(old, r schema.Object, paths []string) {
 	for _, f := range append(schema.Fields(r, schema.IsSecret), schema.Fields(r, schema.IsComputed)...) {
 		if !slices.Contains(paths, f.Path) {
 			f.Inherit(r, old)
+		} else if schema.IsSecret(f) {
+			f.MarkPresent(r) // A secret that is stored outside the record stays if its field is absent.
 		}
 	}
 }

@@ -17,8 +17,8 @@ type Inits = { [K in Case]: Extract<ResourceInit["kind"], { case: K }>["value"] 
 interface Form<K extends Case> {
   /** The CLI's command group, such as "device-pool". */
   command: string;
-/** The name of the kind in titles, if it differs from the command. */
-noun?: string;
+  /** The name of the kind in titles, if it differs from the command. */
+  noun?: string;
   /** Returns the form's fields, named by their paths in the spec if they can be edited. */
   fields(spec?: Kinds[K]["spec"]): Record<string, Field>;
   /** Returns the flags of the create command that do not follow from a single field. */
@@ -38,7 +38,13 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
     ...pinned(kind, meta),
     project: write?.scope === AccessScope.PROJECT ? meta.project || "default" : undefined,
   });
-  const update = (meta: Meta, label: string, fields: Record<string, Field>, spec: Form<K>["spec"], flags?: Form<K>["createFlags"]) =>
+  const update = (
+    meta: Meta,
+    label: string,
+    fields: Record<string, Field>,
+    spec: Form<K>["spec"],
+    flags?: Form<K>["createFlags"],
+  ) =>
     action(writing(rpc.resource.updateResource), {
       ...on(subject(meta), label, `${form.command} set`),
       edit: true,
@@ -77,7 +83,7 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
       meta &&
       action(writing(rpc.resource.deleteResource), {
         ...removal(subject(meta), form.command, danger),
-title: `Remove ${form.noun ?? form.command} ${meta.name}`,
+        title: `Remove ${form.noun ?? form.command} ${meta.name}`,
         request: () => ({ kind, name: meta.name }),
       }),
   };

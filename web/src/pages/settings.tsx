@@ -108,14 +108,26 @@ function SingleSignOn() {
 const byEmail = (v: Values) => v.kind === "email";
 
 const notifiers = resourceKind("notifier", {
-command: "notifier", createFlags: (v) => (v.secret ? ["--secret-file", "FILE"] : []), fields: () => ({
-      kind: { label: "Type", required: true, options: ["webhook", "email"] },
-      url: { label: "URL", flag: "webhook", required: true, when: (v) => !byEmail(v) },
-      smtp: { label: "SMTP server", flag: "smtp", placeholder: "HOST:PORT", required: true, when: byEmail },
-      from: { label: "Sender", flag: "from", required: true, when: byEmail },
-      to: { label: "Recipients", flag: "to", required: true, when: byEmail },
-      user: { label: "SMTP user", flag: "smtp-user", when: byEmail },
-      secret: { label: "Password or bearer token", type: "password" },}), spec: (v) => ({ webhookUrl: v.url, smtpServer: v.smtp, smtpUser: v.user, from: v.from, to: commaList(v.to) , secret: v.secret || undefined})});
+  command: "notifier",
+  createFlags: (v) => (v.secret ? ["--secret-file", "FILE"] : []),
+  fields: () => ({
+    kind: { label: "Type", required: true, options: ["webhook", "email"] },
+    url: { label: "URL", flag: "webhook", required: true, when: (v) => !byEmail(v) },
+    smtp: { label: "SMTP server", flag: "smtp", placeholder: "HOST:PORT", required: true, when: byEmail },
+    from: { label: "Sender", flag: "from", required: true, when: byEmail },
+    to: { label: "Recipients", flag: "to", required: true, when: byEmail },
+    user: { label: "SMTP user", flag: "smtp-user", when: byEmail },
+    secret: { label: "Password or bearer token", type: "password" },
+  }),
+  spec: (v) => ({
+    webhookUrl: v.url,
+    smtpServer: v.smtp,
+    smtpUser: v.user,
+    from: v.from,
+    to: commaList(v.to),
+    secret: v.secret || undefined,
+  }),
+});
 
 function Notifiers() {
   const { rows, error } = notifiers.useList(15_000);
@@ -132,7 +144,11 @@ function Notifiers() {
           col.time("Last sent", (n) => n.status?.lastSent),
           col.text("Problem", (n) => n.status?.problem),
         ]}
-        menu={(n) => [n.meta && action(rpc.notifier.testNotifier, { ...on(n.meta, "Send test message", "notifier test"), immediate: true }), notifiers.remove(n, "Warnings are no longer sent to this destination.")]}
+        menu={(n) => [
+          n.meta &&
+            action(rpc.notifier.testNotifier, { ...on(n.meta, "Send test message", "notifier test"), immediate: true }),
+          notifiers.remove(n, "Warnings are no longer sent to this destination."),
+        ]}
       />
     </Card>
   );

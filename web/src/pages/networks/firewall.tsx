@@ -21,23 +21,30 @@ const priorityField: Field = { label: "Priority", type: "number", flag: "priorit
 const peers = { placeholder: "Any", hint: "Machines, label:KEY=VALUE or subnets, separated by commas." };
 
 const rules = resourceKind("firewallRule", {
-command: "firewall", noun: "rule", fields: () => ({
-      network: { ...networkField, required: true, placeholder: undefined },
-      action: { label: "Action", required: true, options: ["allow", "deny"] },
-      from: { label: "From", flag: "from", ...peers },
-      to: { label: "To", flag: "to", ...peers },
-      protocol: { label: "Protocol", flag: "protocol", options: ["tcp", "udp", "icmp"], placeholder: "Any" },
-      ports: { label: "Ports", type: "commas", flag: "port", placeholder: "Any" },
-      priority: { ...priorityField, placeholder: "After all other rules" },
-      out: { label: "Match outbound traffic", type: "checkbox", flag: "out" },}), createFlags: (v) => [`--${v.action}`], spec: (v) => ({
-        networkId: v.network,
-        action: parseEnum(FirewallAction, v.action),
-        from: commaList(v.from).map(parsePeer),
-        to: commaList(v.to).map(parsePeer),
-        protocol: parseEnum(FirewallProtocol, v.protocol),
-        ports: commaList(v.ports).map(parseRange),
-        priority: Number(v.priority),
-        egress: !!v.out,})});
+  command: "firewall",
+  noun: "rule",
+  fields: () => ({
+    network: { ...networkField, required: true, placeholder: undefined },
+    action: { label: "Action", required: true, options: ["allow", "deny"] },
+    from: { label: "From", flag: "from", ...peers },
+    to: { label: "To", flag: "to", ...peers },
+    protocol: { label: "Protocol", flag: "protocol", options: ["tcp", "udp", "icmp"], placeholder: "Any" },
+    ports: { label: "Ports", type: "commas", flag: "port", placeholder: "Any" },
+    priority: { ...priorityField, placeholder: "After all other rules" },
+    out: { label: "Match outbound traffic", type: "checkbox", flag: "out" },
+  }),
+  createFlags: (v) => [`--${v.action}`],
+  spec: (v) => ({
+    networkId: v.network,
+    action: parseEnum(FirewallAction, v.action),
+    from: commaList(v.from).map(parsePeer),
+    to: commaList(v.to).map(parsePeer),
+    protocol: parseEnum(FirewallProtocol, v.protocol),
+    ports: commaList(v.ports).map(parseRange),
+    priority: Number(v.priority),
+    egress: !!v.out,
+  }),
+});
 
 function traffic({ record: { spec } }: Live<"firewallRule">) {
   return [
@@ -72,8 +79,13 @@ export function Firewall() {
         col.text("Problem", (r) => r.record.status?.inactiveReasons.join("; ")),
       ]}
       menu={(r) => [
-        rules.update(r.meta, "Change priority", { priority: { ...priorityField, required: true, value: priority(r) } }, (v) => ({ priority: Number(v.priority) })),
-rules.remove(r.record, "The remaining rules decide on the traffic that this rule matches."),
+        rules.update(
+          r.meta,
+          "Change priority",
+          { priority: { ...priorityField, required: true, value: priority(r) } },
+          (v) => ({ priority: Number(v.priority) }),
+        ),
+        rules.remove(r.record, "The remaining rules decide on the traffic that this rule matches."),
       ]}
     />
   );

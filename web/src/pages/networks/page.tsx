@@ -17,29 +17,34 @@ const workloads = () => [
 const machineNames = (project: string) => names(live.machine.in(project));
 
 const networks = resourceKind("network", {
-command: "network", fields: () => ({
-      subnets: { label: "Subnets", flag: "subnet", placeholder: "Automatic" },
-      bridge: { label: "Host bridge", flag: "bridge", placeholder: "None (overlay network)" },
-      vlan: { label: "VLAN", type: "number", flag: "vlan", when: (v) => v.bridge },
-      range: { label: "Address range", flag: "range", when: (v) => v.bridge },
-      gateway: { label: "Gateway", flag: "gateway", when: (v) => v.bridge },
-      mtu: { label: "MTU", type: "number", flag: "mtu", placeholder: "Automatic", when: (v) => !v.bridge },
-      isolated: { label: "Block outbound traffic", type: "checkbox", flag: "isolated", when: (v) => !v.bridge },}), spec: (v) => ({
-        kind: v.bridge
-          ? {
-              case: "bridged" as const,
-              value: {
-                subnets: commaList(v.subnets),
-                bridge: v.bridge,
-                vlan: Number(v.vlan),
-                range: v.range,
-                gateway: v.gateway,
-              },
-            }
-          : {
-              case: "overlay" as const,
-              value: { subnets: commaList(v.subnets), isolated: !!v.isolated, mtu: Number(v.mtu) },
-            },})});
+  command: "network",
+  fields: () => ({
+    subnets: { label: "Subnets", flag: "subnet", placeholder: "Automatic" },
+    bridge: { label: "Host bridge", flag: "bridge", placeholder: "None (overlay network)" },
+    vlan: { label: "VLAN", type: "number", flag: "vlan", when: (v) => v.bridge },
+    range: { label: "Address range", flag: "range", when: (v) => v.bridge },
+    gateway: { label: "Gateway", flag: "gateway", when: (v) => v.bridge },
+    mtu: { label: "MTU", type: "number", flag: "mtu", placeholder: "Automatic", when: (v) => !v.bridge },
+    isolated: { label: "Block outbound traffic", type: "checkbox", flag: "isolated", when: (v) => !v.bridge },
+  }),
+  spec: (v) => ({
+    kind: v.bridge
+      ? {
+          case: "bridged" as const,
+          value: {
+            subnets: commaList(v.subnets),
+            bridge: v.bridge,
+            vlan: Number(v.vlan),
+            range: v.range,
+            gateway: v.gateway,
+          },
+        }
+      : {
+          case: "overlay" as const,
+          value: { subnets: commaList(v.subnets), isolated: !!v.isolated, mtu: Number(v.mtu) },
+        },
+  }),
+});
 
 function Networks() {
   return (
@@ -47,9 +52,7 @@ function Networks() {
       label="networks"
       rows={live.network.visible}
       actions={[networks.create("Create network")]}
-      menu={(n) => [
-        networks.remove(n.record, "The network's configuration is lost, and its subnets are released."),
-      ]}
+      menu={(n) => [networks.remove(n.record, "The network's configuration is lost, and its subnets are released.")]}
       columns={[
         col.name(),
         col.project(),
@@ -120,10 +123,13 @@ function FloatingIPs() {
       .filter(Boolean)
       .join(":");
   const floatingIPs = resourceKind("floatingIp", {
-command: "floating-ip", fields: () => ({
+    command: "floating-ip",
+    fields: () => ({
       network: { label: "Bridged network", flag: "network", required: true, options: bridgedNetworks },
       ip: { label: "IP address", type: "commas", flag: "ip", required: true },
-      to,}), spec: (v) => ({ networkId: v.network, ips: commaList(v.ip), to: parseTarget(v.to) }),
+      to,
+    }),
+    spec: (v) => ({ networkId: v.network, ips: commaList(v.ip), to: parseTarget(v.to) }),
   });
   return (
     <List<Live<"floatingIp">>
@@ -139,8 +145,10 @@ command: "floating-ip", fields: () => ({
         col.text("Problem", (f) => f.record.status?.problem),
       ]}
       menu={(f) => [
-        floatingIPs.update(f.meta, "Change target", { to: { ...to, value: target(f) } }, (v) => ({ to: parseTarget(v.to) })),
-floatingIPs.remove(f.record, "Connections to the address are dropped."),
+        floatingIPs.update(f.meta, "Change target", { to: { ...to, value: target(f) } }, (v) => ({
+          to: parseTarget(v.to),
+        })),
+        floatingIPs.remove(f.record, "Connections to the address are dropped."),
       ]}
     />
   );
