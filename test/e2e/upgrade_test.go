@@ -54,9 +54,10 @@ const (
 // TestOldDataCarriesOver upgrades all daemons of an old cluster, and recovers that cluster's backup into a new one.
 func TestOldDataCarriesOver(t *testing.T) {
 	t.Parallel()
+	harness.NeedRoot(t)
 	path := filepath.Join(t.TempDir(), "argon")
 	install(t, binaryAt(t, carryOverFrom), path)
-	c := newBackupCluster(t, devcluster.Options{Servers: 3, Binary: path})
+	c := newBackupCluster(t, devcluster.Options{Servers: 3, Netns: true, Binary: path})
 	startCounter(t, c.Cluster, "2")
 	c.do("project create shop")
 	c.do("device-pool create gpu --pci 10de:2204 --grant shop")
@@ -95,7 +96,7 @@ func TestOldDataCarriesOver(t *testing.T) {
 		must(t, s.Kill(t.Context()))
 	}
 
-	c = c.another(devcluster.Options{Servers: 3})
+	c = c.another(devcluster.Options{Servers: 3, Netns: true})
 	c.do("backup recover")
 	check(c)
 }

@@ -61,7 +61,7 @@ func newFloatingIPFixture(t *testing.T) floatingIPFixture {
 	store, err := catalog.Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: catalog.NewID()})
 	must(err)
 	for _, r := range []catalog.Record{office, shop, web, address} {
-		must(store.Txn().Create(r).Commit(t.Context()))
+		must(store.Txn().CreateUnchecked(r).Commit(t.Context()))
 	}
 	log := slog.New(slog.DiscardHandler)
 	view := catalog.NewView(store, log)
