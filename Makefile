@@ -257,13 +257,14 @@ lint: ## Check formatting, and run vet and staticcheck
 format: ## Format the Go code
 	$(TOOL) gofumpt -w $$(git ls-files '*.go' ':!*.pb.go' ':!*.connect.go')
 
-# Writes cli.md and api.md to the directory given as the next argument.
+# Writes the files in REFERENCE_FILES below the directory given as the next argument.
 REFERENCE = $(BUF) build -o - | $(GO) run ./internal/cli/docgen reference /dev/stdin
+REFERENCE_FILES := docs/reference/cli.md docs/reference/api.md internal/cli/apply/comments.json
 
 .PHONY: generate
 generate: ## Generate the API code from api/**/*.proto, and the CLI and API reference in docs/reference
 	$(BUF) generate
-	$(REFERENCE) docs/reference
+	$(REFERENCE) .
 
 # The baseline schema that clients and stored catalogs depend on (docs/decisions/0033).
 ACCEPTED := api/accepted.binpb.gz
@@ -280,8 +281,8 @@ proto-check: ## Lint the API, and check for breaking changes and stale generated
 		grep -rlE '^// Code generated .* DO NOT EDIT\.$$' api | xargs cp --parents -t "$$out" && \
 		diff -r "$$out/fresh/api" "$$out/api" || { echo "proto-check: generated code is stale: run make generate" >&2; exit 1; }
 	@out=$$(mktemp -d) && trap 'rm -rf "$$out"' EXIT && $(REFERENCE) "$$out" && \
-		diff -u docs/reference/cli.md "$$out/cli.md" && diff -u docs/reference/api.md "$$out/api.md" || \
-		{ echo "proto-check: docs/reference is stale: run make generate" >&2; exit 1; }
+		$(foreach f,$(REFERENCE_FILES),diff -u $f "$$out/$f" &&) true || \
+		{ echo "proto-check: the reference is stale: run make generate" >&2; exit 1; }
 
 .PHONY: clean
 clean: ## Remove build outputs

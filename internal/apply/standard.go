@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"go.yaml.in/yaml/v2"
 	"google.golang.org/protobuf/proto"
@@ -137,4 +138,41 @@ func writeResource(ctx context.Context, c Service, s Step, report *argonv1.Apply
 	}
 	report.Warnings = append(report.Warnings, res.GetWarnings()...)
 	return err
+}
+
+// StandardKinds maps the kinds of documents that have the standard methods to their names in the API.
+func StandardKinds() map[string]string {
+	names := map[string]string{}
+	for _, k := range kinds {
+		if schema.KindOf(k.request) != "" {
+			names[k.name()] = k.record
+		}
+	}
+	return names
+}
+
+// Replacement returns the update that replaces all writable fields of a resource with those of the document. The
+// update fails if a user has changed the resource since it was read.
+func (d *Document) Replacement(old schema.Object) (*argonv1.UpdateResourceRequest, error) {
+	if schema.KindOf(d.Request) != schema.KindOf(old) || d.directives.External {
+		return nil, fmt.Errorf("%s: the document must define a %s", d.Where, schema.Noun(schema.KindOf(old)))
+	}
+	r, mask := proto.Clone(d.Request).(schema.Object), &fieldmaskpb.FieldMask{Paths: schema.Writable()}
+	meta, was := r.GetMeta(), old.GetMeta()
+	meta.Id, meta.Name, meta.Revision = was.GetId(), was.GetName(), was.GetRevision()
+	for _, f := range schema.Fields(r, schema.IsSecret) {
+		if d.sets(f.Path) { // It may be empty.
+			mask.Paths = append(mask.Paths, f.Path)
+		}
+	}
+	return &argonv1.UpdateResourceRequest{Resource: schema.Wrap(r), UpdateMask: mask, NewName: d.Name}, nil
+}
+
+func (d *Document) sets(path string) bool {
+	var value any = d.present
+	for name := range strings.SplitSeq(path, ".") {
+		fields, _ := value.(map[string]any)
+		value = fields[name]
+	}
+	return value != nil
 }

@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -162,21 +163,24 @@ func boolValue(v any, path string) (bool, error) {
 // enumValue looks up an enum value by its full name or by its short form. For example, "allow" is
 // short for FIREWALL_ACTION_ALLOW.
 func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, error) {
-	var words []string
 	for i := range d.Values().Len() {
-		name := string(d.Values().Get(i).Name())
-		word := enumWord(d.Values().Get(i))
-		if alias := unspecifiedWord(name); alias != "" {
-			word = alias
-		}
-		if text == name || text == word || text == enumWord(d.Values().Get(i)) {
+		name, word := string(d.Values().Get(i).Name()), enumWord(d.Values().Get(i))
+		if text == name || text == word || text == cmp.Or(unspecifiedWord(name), word) {
 			return name, nil
 		}
-		if word != "unspecified" {
+	}
+	return nil, fmt.Errorf("%s: invalid value %q (want one of %s)", path, text, strings.Join(EnumWords(d), ", "))
+}
+
+// EnumWords returns the values of an enum as documents spell them.
+func EnumWords(d protoreflect.EnumDescriptor) (words []string) {
+	for i := range d.Values().Len() {
+		v := d.Values().Get(i)
+		if word := cmp.Or(unspecifiedWord(string(v.Name())), enumWord(v)); word != "unspecified" {
 			words = append(words, word)
 		}
 	}
-	return nil, fmt.Errorf("%s: invalid value %q (want one of %s)", path, text, strings.Join(words, ", "))
+	return words
 }
 
 // unspecifiedWord returns the CLI's word for the named zero value of an enum, or "" if the CLI has none.

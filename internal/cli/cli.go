@@ -112,6 +112,7 @@ several), or to a remote cluster after "argon login".`,
 	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess), registry.NewCommand(sess), volume.NewCommand(sess), share.NewCommand(sess), snapshot.NewCommand(sess), checkpoint.NewCommand(sess), backup.NewCommand(sess),
 		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess, app.AwaitUpdates),
 		apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewDeleteCommand(sess), apply.NewGetCommand(sess),
+		apply.NewEditCommand(sess), apply.NewExplainCommand(sess),
 		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
 	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), top.NewCommand(sess), events.NewCommand(sess), task.NewCommand(sess), events.NewLogsCommand(sess), notifier.NewCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), devicepool.NewCommand(sess), store.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
 		access.NewTokenCommand(sess), access.NewClientCommand(sess), cluster.NewCommand(sess), balance.NewCommand(sess), sim.NewCommand(sess), cluster.NewUpgradeCommand(sess))

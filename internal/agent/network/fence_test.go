@@ -133,10 +133,10 @@ func TestLeaseResumesWithCurrentRules(t *testing.T) {
 // A server acknowledges a release only after the address and the BGP route are gone.
 func TestAcknowledgeReleases(t *testing.T) {
 	f := newFloatingIPFixture(t)
-	_, err := f.store.FloatingIPs.Update(t.Context(), f.id, func(a *catalogv1.FloatingIP) error {
-		a.Spec.To, a.PendingReleases = nil, []*catalogv1.FloatingIPRelease{{ServerId: "a"}, {ServerId: "b"}}
-		return nil
-	})
+	a, err := f.store.FloatingIPs.Get(t.Context(), f.id)
+	f.must(err)
+	a.Spec.To, a.PendingReleases = nil, []*catalogv1.FloatingIPRelease{{ServerId: "a"}, {ServerId: "b"}}
+	err = f.store.FloatingIPs.Put(t.Context(), a)
 	f.must(errors.Join(err, f.n.view.Sync(t.Context())))
 	for _, tt := range []struct {
 		withdrawal error

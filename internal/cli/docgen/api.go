@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"iter"
 	"os"
@@ -234,4 +235,32 @@ func each[D any](list descriptorList[D]) iter.Seq[D] {
 			}
 		}
 	}
+}
+
+// specComments returns a JSON object with the comments of the kinds and of the fields in their specs, by full name.
+// "argon explain" needs them, and the generated Go code lacks them.
+func specComments(files []protoreflect.FileDescriptor) string {
+	comments := map[protoreflect.FullName]string{}
+	var add func(d protoreflect.Descriptor, inside protoreflect.MessageDescriptor)
+	add = func(d protoreflect.Descriptor, inside protoreflect.MessageDescriptor) {
+		text := comment(d)
+		if inside != nil && isOwn(inside) {
+			text = cmp.Or(text, comment(inside))
+			for f := range each(inside.Fields()) {
+				add(f, f.Message())
+			}
+		}
+		if text != "" {
+			comments[d.FullName()] = strings.Join(strings.Fields(text), " ")
+		}
+	}
+	for _, f := range files {
+		for m := range each(f.Messages()) {
+			if schema.KindOfMessage(m) != nil {
+				add(m, m.Fields().ByName(schema.SpecPath).Message())
+			}
+		}
+	}
+	text, _ := json.MarshalIndent(comments, "", "  ") // A map of strings can always be encoded.
+	return string(text) + "\n"
 }

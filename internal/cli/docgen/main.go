@@ -3,7 +3,7 @@
 //
 // Usage:
 //
-//	docgen reference SCHEMA DIR   write cli.md and api.md to DIR
+//	docgen reference SCHEMA DIR   write the references of the CLI and the API into the tree at DIR
 //	docgen man DIR                write one man page per command to DIR
 //
 // SCHEMA is a FileDescriptorSet with source information, as "buf build" writes it. The output
@@ -39,16 +39,20 @@ func run(args []string) error {
 		if err != nil {
 			return fmt.Errorf("read schema: %w", err)
 		}
-		return writeFiles(args[2], map[string]string{"cli.md": cliReference(root), "api.md": apiReference(files)})
+		return writeFiles(args[2], map[string]string{
+			"docs/reference/cli.md":            cliReference(root),
+			"docs/reference/api.md":            apiReference(files),
+			"internal/cli/apply/comments.json": specComments(files),
+		})
 	}
 	return errors.New("usage: docgen reference SCHEMA DIR | docgen man DIR")
 }
 
 func writeFiles(dir string, files map[string]string) error {
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return err
-	}
 	for name, text := range files {
+		if err := os.MkdirAll(filepath.Join(dir, filepath.Dir(name)), 0o755); err != nil {
+			return err
+		}
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
 			return err
 		}

@@ -33,7 +33,7 @@ func object(r *catalogv1.FirewallRule) resource.Object {
 	return resource.Object{Kind: catalog.KindFirewallRule, Name: r.GetMeta().GetName()}
 }
 
-// checkNamesNoApp says how to select the instances of an app.
+// checkNamesNoApp rejects a peer that names an app, with advice on selecting its instances.
 func checkNamesNoApp(_ context.Context, w standard.Write, old, r *catalogv1.FirewallRule) error {
 	for _, p := range record.Peers(r.GetSpec()) {
 		name := p.GetMachineId()
