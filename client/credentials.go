@@ -76,7 +76,9 @@ func (c *Client) RenewCredentials(ctx context.Context, old *Credentials) (*Crede
 		return nil, fmt.Errorf("client certificate: key of type %T cannot sign", pair.PrivateKey)
 	}
 	life := pair.Leaf.NotAfter.Sub(pair.Leaf.NotBefore) - backdate
-	return c.certify(ctx, &argonv1.IssueClientCertificateRequest{Name: pair.Leaf.Subject.CommonName, Ttl: durationpb.New(max(life, 0).Truncate(time.Second))}, key)
+	return c.certify(ctx, &argonv1.IssueClientCertificateRequest{
+		Name: pair.Leaf.Subject.CommonName, Ttl: durationpb.New(max(life, 0).Truncate(time.Second)),
+	}, key)
 }
 
 // backdate is the amount by which a certificate's NotBefore time precedes the time of issue.
@@ -126,7 +128,8 @@ func LoadCredentials(dir string) (*Credentials, error) {
 	}{{caFile, &c.CA}, {certificateFile, &c.Certificate}, {keyFile, &c.Key}} {
 		data, err := os.ReadFile(filepath.Join(dir, f.name))
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("client certificate: no %s in %s: log in with `argon login`, or create one with `argon client create` on a server and copy it here, or set its directory with --certs", f.name, dir)
+			return nil, fmt.Errorf("client certificate: no %s in %s: log in with `argon login`, or create one with `argon client create` on a server and copy it here, or set its directory with --certs",
+				f.name, dir)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("read client certificate: %w", err)
@@ -174,7 +177,12 @@ func (c *Credentials) Save(dir string) error {
 		name string
 		data []byte
 		mode fs.FileMode
-	}{{keyFile, c.Key, 0o600}, {certificateFile, c.Certificate, 0o644}, {caFile, c.CA, 0o644}, {serversFile, serverLines(c.Servers), 0o644}} {
+	}{
+		{keyFile, c.Key, 0o600},
+		{certificateFile, c.Certificate, 0o644},
+		{caFile, c.CA, 0o644},
+		{serversFile, serverLines(c.Servers), 0o644},
+	} {
 		if err := writeNew(filepath.Join(dir, f.name), f.data, f.mode); err != nil {
 			return fmt.Errorf("save client certificate: %w", err)
 		}

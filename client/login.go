@@ -27,7 +27,11 @@ func FetchCA(ctx context.Context, address string) (ca []byte, verified bool, err
 	}
 	host, _, _ := net.SplitHostPort(addresses[0])
 	for _, verify := range []bool{true, false} {
-		r := &remote{addresses: addresses, config: &tls.Config{MinVersion: tls.VersionTLS13, ServerName: host, NextProtos: []string{"h2"}, InsecureSkipVerify: !verify}}
+		r := &remote{
+			addresses: addresses, config: &tls.Config{
+				MinVersion: tls.VersionTLS13, ServerName: host, NextProtos: []string{"h2"}, InsecureSkipVerify: !verify,
+			},
+		}
 		c := newClient(r.transport(), "https://"+serverName, Options{})
 		var options *argonv1.GetLoginOptionsResponse
 		options, err = c.Auth.GetLoginOptions(ctx, &argonv1.GetLoginOptionsRequest{})

@@ -135,7 +135,9 @@ func (a *Agent) Run(ctx context.Context) error {
 
 // waitForWork blocks until another pass may be needed. It ignores catalog changes that do not
 // concern this server.
-func (a *Agent) waitForWork(ctx context.Context, due <-chan time.Time, changed <-chan struct{}, feed *catalog.Feed, interest *catalog.Interest) {
+func (a *Agent) waitForWork(
+	ctx context.Context, due <-chan time.Time, changed <-chan struct{}, feed *catalog.Feed, interest *catalog.Interest,
+) {
 	for {
 		select {
 		case <-ctx.Done():

@@ -16,7 +16,9 @@ func (p *State) readProjects(ctx context.Context, c Service) error {
 		project := v.GetProject()
 		project.Spec.NetworkIds = v.GetNetworks()
 		project.Meta.Revision = max(project.Meta.Revision, 1) // The default project exists without a record.
-		p.add(catalog.KindProject, project.GetMeta(), &argonv1.CreateProjectRequest{Name: project.GetMeta().GetName(), Spec: project.GetSpec()})
+		p.add(catalog.KindProject, project.GetMeta(), &argonv1.CreateProjectRequest{
+			Name: project.GetMeta().GetName(), Spec: project.GetSpec(),
+		})
 	}
 	return err
 }
@@ -28,7 +30,9 @@ func writeProject(ctx context.Context, c Service, s Step, report *argonv1.ApplyR
 		report.Warnings = append(report.Warnings, res.GetWarnings()...)
 		return err
 	}
-	_, err := mutate(ctx, c, c.Access.SetProject, &argonv1.SetProjectRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision})
+	_, err := mutate(ctx, c, c.Access.SetProject, &argonv1.SetProjectRequest{
+		Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision,
+	})
 	return err
 }
 
@@ -53,6 +57,8 @@ func writeUser(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse)
 		_, err := mutate(ctx, c, c.Access.CreateUser, as)
 		return err
 	}
-	_, err := mutate(ctx, c, c.Access.SetUser, &argonv1.SetUserRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision})
+	_, err := mutate(ctx, c, c.Access.SetUser, &argonv1.SetUserRequest{
+		Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Revision: s.revision,
+	})
 	return err
 }

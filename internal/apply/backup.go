@@ -21,7 +21,9 @@ func (p *State) readBackupTargets(ctx context.Context, c Service) error {
 		return err
 	}
 	for t := range st.BackupTargets.Values() {
-		p.add(catalog.KindBackupTarget, t.GetMeta(), &argonv1.CreateBackupTargetRequest{Name: t.GetMeta().GetName(), Spec: proto.CloneOf(t.GetSpec())})
+		p.add(catalog.KindBackupTarget, t.GetMeta(), &argonv1.CreateBackupTargetRequest{
+			Name: t.GetMeta().GetName(), Spec: proto.CloneOf(t.GetSpec()),
+		})
 	}
 	return nil
 }

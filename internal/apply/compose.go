@@ -75,7 +75,8 @@ func (p *State) checkComposeStorage(d *Document) error {
 	}
 	for key, meta := range p.meta {
 		switch {
-		case meta.GetLabels()[ComposeVolumeLabel] != name || key.Kind == d.Kind || slices.Contains(meta.GetInheritedLabels(), ComposeVolumeLabel):
+		case meta.GetLabels()[ComposeVolumeLabel] != name || key.Kind == d.Kind ||
+			slices.Contains(meta.GetInheritedLabels(), ComposeVolumeLabel):
 		case key.Kind == kindShare:
 			return fmt.Errorf("the data is in %s: to keep using the share, set x-argon.shared to true for the volume", key)
 		default:
@@ -129,7 +130,9 @@ func (p *State) composeStateChanges(d *Document) (changes []Change) {
 	}
 	for _, use := range p.resources[d.Object].(*argonv1.CreateAppRequest).GetSpec().GetTemplate().GetContainer().GetSecrets() {
 		if latest := p.secretVersions[use.GetName()]; use.GetVersion() < latest {
-			changes = append(changes, Change{Field: "version of secret " + use.GetName(), From: fmt.Sprint(use.GetVersion()), To: fmt.Sprint(latest)})
+			changes = append(changes, Change{
+				Field: "version of secret " + use.GetName(), From: fmt.Sprint(use.GetVersion()), To: fmt.Sprint(latest),
+			})
 		}
 	}
 	return changes

@@ -85,7 +85,10 @@ func sameNetwork(a, b string) bool {
 // emptyMeansAbsent reports whether m is empty and has a type for which an empty message is
 // equivalent to an unset field.
 func emptyMeansAbsent(m protoreflect.Message) bool {
-	return proto.Size(m.Interface()) == 0 && slices.Contains([]protoreflect.Name{"BackupHooks", "BackupRetention", "DirectBoot", "Limits", "Model", "Quota", "Storage"}, m.Descriptor().Name())
+	return proto.Size(m.Interface()) == 0 &&
+		slices.Contains([]protoreflect.Name{
+			"BackupHooks", "BackupRetention", "DirectBoot", "Limits", "Model", "Quota", "Storage",
+		}, m.Descriptor().Name())
 }
 
 // listKeys returns the fields that identify an element in a list of messages. Some element types,

@@ -38,12 +38,16 @@ func writeVolume(ctx context.Context, c Service, s Step, report *argonv1.ApplyRe
 	}
 	// Resize first, because a change of the store starts a move, during which a resize is refused.
 	if slices.ContainsFunc(s.changes, func(c Change) bool { return c.Mask == "size_bytes" }) {
-		if _, err := mutate(ctx, c, c.Volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: s.Name, SizeBytes: as.GetSizeBytes()}); err != nil {
+		if _, err := mutate(ctx, c, c.Volumes.ResizeVolume,
+			&argonv1.ResizeVolumeRequest{Name: s.Name, SizeBytes: as.GetSizeBytes()}); err != nil {
 			return err
 		}
 	}
 	if slices.ContainsFunc(s.changes, func(c Change) bool { return under(c.Mask, []string{"storage", "labels", "replicas"}) }) {
-		res, err := mutate(ctx, c, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: s.Name, Storage: as.GetStorage(), Replicas: as.GetReplicas(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels})
+		res, err := mutate(ctx, c, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{
+			Name: s.Name, Storage: as.GetStorage(), Replicas: as.GetReplicas(), Labels: as.GetLabels(),
+			RemoveLabels: s.removeLabels,
+		})
 		if err != nil {
 			return err
 		}
@@ -70,7 +74,10 @@ func writeApp(ctx context.Context, c Service, s Step, report *argonv1.ApplyRespo
 	for _, use := range as.GetSpec().GetTemplate().GetContainer().GetSecrets() {
 		use.Version = 0 // A file means the latest version, even if the app was rolled back from that version.
 	}
-	res, err := mutate(ctx, c, c.Apps.SetApp, &argonv1.SetAppRequest{Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision})
+	res, err := mutate(ctx, c, c.Apps.SetApp, &argonv1.SetAppRequest{
+		Name: s.Name, Spec: as.GetSpec(), Labels: as.GetLabels(), RemoveLabels: s.removeLabels,
+		DeletionProtection: s.protection(), Revision: s.revision,
+	})
 	report.Warnings = append(report.Warnings, res.GetWarnings()...)
 	if err == nil && s.isComposeService() && as.GetSpec().GetJob().GetSchedule() == "" { // as "docker compose up" does
 		_, err = mutate(ctx, c, c.Apps.StartApp, &argonv1.StartAppRequest{Name: s.Name})
@@ -86,7 +93,10 @@ func writeShare(ctx context.Context, c Service, s Step, _ *argonv1.ApplyResponse
 	}
 	spec := proto.CloneOf(as.GetSpec())
 	spec.Export = cmp.Or(spec.GetExport(), &argonv1.ShareExport{}) // an unset export would keep the old settings
-	_, err = mutate(ctx, c, c.Shares.SetShare, &argonv1.SetShareRequest{Name: s.Name, Spec: spec, Labels: as.GetLabels(), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision})
+	_, err = mutate(ctx, c, c.Shares.SetShare, &argonv1.SetShareRequest{
+		Name: s.Name, Spec: spec, Labels: as.GetLabels(), RemoveLabels: s.removeLabels,
+		DeletionProtection: s.protection(), Revision: s.revision,
+	})
 	return err
 }
 
@@ -141,8 +151,13 @@ func changeMachine(ctx context.Context, c Service, s Step, as *argonv1.CreateMac
 	}
 	// Set only the labels that the document lists. Labels that a cloned machine inherited from its
 	// source must stay marked as inherited.
-	req := &argonv1.SetMachineRequest{Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: labelsOf(s.Request), RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision}
-	req.UpdateMask.Paths = slices.DeleteFunc(req.GetUpdateMask().GetPaths(), func(path string) bool { return path == "ports" }) // Ports are handled below.
+	req := &argonv1.SetMachineRequest{
+		Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: labelsOf(s.Request),
+		RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision,
+	}
+	// Ports are handled below.
+	req.UpdateMask.Paths = slices.DeleteFunc(req.GetUpdateMask().GetPaths(),
+		func(path string) bool { return path == "ports" })
 	replacePorts(req, now.GetMachine().GetMachine().GetSpec().GetPorts(), as.GetSpec().GetPorts())
 	res, err := mutate(ctx, c, c.Machines.SetMachine, req)
 	if err != nil {

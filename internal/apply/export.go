@@ -39,7 +39,9 @@ func (c Service) ListDocuments(ctx context.Context, req *argonv1.ListDocumentsRe
 		if req.GetKind() != "" && req.GetKind() != e.kind.name() || req.GetKind() == "" && now.onlyOnRequest(resource.ProjectFrom(ctx), e) {
 			return false
 		}
-		listed := e.name == req.GetName() || req.GetName() == "" && (e.kind.name() != catalog.KindVolume || !now.partOfMachine(e.name) && !now.shareVolumes[e.name])
+		listed := e.name == req.GetName() ||
+			req.GetName() == "" && (e.kind.name() != catalog.KindVolume ||
+				!now.partOfMachine(e.name) && !now.shareVolumes[e.name])
 		return listed && resource.HasLabels(e.labels, req.GetSelector())
 	})
 	if err != nil {
@@ -57,7 +59,9 @@ func (c Service) ListDocuments(ctx context.Context, req *argonv1.ListDocumentsRe
 }
 
 // WatchDocuments sends the unpaginated result of ListDocuments whenever it changes.
-func (c Service) WatchDocuments(ctx context.Context, req *argonv1.WatchDocumentsRequest, stream resource.Sender[argonv1.WatchDocumentsResponse]) error {
+func (c Service) WatchDocuments(
+	ctx context.Context, req *argonv1.WatchDocumentsRequest, stream resource.Sender[argonv1.WatchDocumentsResponse],
+) error {
 	query := &argonv1.ListDocumentsRequest{}
 	proto.Merge(query, req.GetQuery())
 	query.PageSize, query.PageToken = 0, ""
@@ -238,7 +242,8 @@ func encodeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
 // cluster-wide resources are listed with the default project, which itself is listed once it has
 // settings. Secrets are omitted, because their documents lack the values that would recreate them.
 func (p *State) onlyOnRequest(project string, e listEntry) bool {
-	if req, ok := p.resources[object(e.kind.name(), e.name)].(*argonv1.CreateProjectRequest); ok && e.name == record.DefaultProject && proto.Size(req.GetSpec()) == 0 {
+	req, ok := p.resources[object(e.kind.name(), e.name)].(*argonv1.CreateProjectRequest)
+	if ok && e.name == record.DefaultProject && proto.Size(req.GetSpec()) == 0 {
 		return true
 	}
 	return project != "" && e.kind.clusterWide() || e.kind.name() == catalog.KindSecret

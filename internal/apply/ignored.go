@@ -29,10 +29,14 @@ func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 			}
 		}
 		if len(fields.different) > 0 {
-			warnings = append(warnings, fmt.Sprintf("%s exists, so changes to these creation-only fields are not applied: %s", d, strings.Join(fields.different, ", ")))
+			warnings = append(warnings,
+				fmt.Sprintf("%s exists, so changes to these creation-only fields are not applied: %s",
+					d, strings.Join(fields.different, ", ")))
 		}
 		if len(fields.unknown) > 0 {
-			warnings = append(warnings, fmt.Sprintf("%s exists, so these creation-only fields are neither compared nor applied: %s", d, strings.Join(fields.unknown, ", ")))
+			warnings = append(warnings,
+				fmt.Sprintf("%s exists, so these creation-only fields are neither compared nor applied: %s",
+					d, strings.Join(fields.unknown, ", ")))
 		}
 	}
 	return warnings

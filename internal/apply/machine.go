@@ -29,7 +29,9 @@ func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes 
 		return min(desired, v.GetSizeBytes())
 	}
 	named := want.GetSpec().GetVolumeIds()
-	disks := slices.DeleteFunc(have.GetSpec().GetVolumeIds(), func(name string) bool { return p.auxiliary[name] && !slices.Contains(named, name) })
+	disks := slices.DeleteFunc(have.GetSpec().GetVolumeIds(), func(name string) bool {
+		return p.auxiliary[name] && !slices.Contains(named, name)
+	})
 	have.Replicas = want.GetReplicas() // irrelevant unless a disk was created with the machine
 	if len(disks) > 0 && !slices.Contains(named, disks[0]) && (want.GetImage() != "" || want.GetDiskBytes() > 0) {
 		have.Replicas = p.replicasOf(disks[0], want.GetReplicas())
@@ -66,7 +68,8 @@ func applyMachineReplicas(ctx context.Context, c Service, s Step, want *argonv1.
 		return slices.ContainsFunc(s.changes, func(c Change) bool { return c.Path == path })
 	}
 	if changes("replicas") {
-		if _, err := mutate(ctx, c, c.Machines.SetMachine, &argonv1.SetMachineRequest{Name: s.Name, Replicas: want.GetReplicas()}); err != nil {
+		if _, err := mutate(ctx, c, c.Machines.SetMachine,
+			&argonv1.SetMachineRequest{Name: s.Name, Replicas: want.GetReplicas()}); err != nil {
 			return err
 		}
 	}
@@ -74,7 +77,8 @@ func applyMachineReplicas(ctx context.Context, c Service, s Step, want *argonv1.
 		if v.GetReplicas() == 0 || !changes("volumes.replicas") {
 			continue
 		}
-		if _, err := mutate(ctx, c, c.Volumes.SetVolume, &argonv1.SetVolumeRequest{Name: v.GetName(), Replicas: v.GetReplicas()}); err != nil {
+		if _, err := mutate(ctx, c, c.Volumes.SetVolume,
+			&argonv1.SetVolumeRequest{Name: v.GetName(), Replicas: v.GetReplicas()}); err != nil {
 			return err
 		}
 	}

@@ -75,10 +75,13 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 		found.add(p.checkReferences(d, desired))
 		reference.Rename(d.Request, p.nameOf)
 		have := p.resources[d.Object]
-		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && g.GetSpec().GetTemplate().GetContainer().GetImageId() == "" && !g.GetSpec().GetTemplate().GetContainer().GetBus() {
+		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil &&
+			g.GetSpec().GetTemplate().GetContainer().GetImageId() == "" &&
+			!g.GetSpec().GetTemplate().GetContainer().GetBus() {
 			found.add(fmt.Errorf("%s: %s: spec.template.container.imageId is required", d.Where, d))
 		}
-		if m, ok := d.Request.(*argonv1.CreateMachineRequest); ok && have == nil && m.GetSpec().GetContainer() != nil && m.GetSpec().GetContainer().GetImageId() == "" {
+		if m, ok := d.Request.(*argonv1.CreateMachineRequest); ok && have == nil && m.GetSpec().GetContainer() != nil &&
+			m.GetSpec().GetContainer().GetImageId() == "" {
 			found.add(fmt.Errorf("%s: %s: spec.container.imageId is required", d.Where, d))
 		}
 		if g, ok := d.Request.(*argonv1.CreateAppRequest); ok && have == nil && startsWithoutInstances(d, g.GetSpec()) {
@@ -168,7 +171,9 @@ func (p *State) checkReferences(d *Document, desired []*Document) error {
 		case slices.Contains(had, r), p.unread[r.Kind]:
 		case kindNamed(d.Kind).clusterWide() && catalog.OwnedByProjects(r.Kind): // it may be in another project
 		case p.names[object(r.Kind, r.Name)] != "", has(r.Kind, r.Name), r.Kind == catalog.KindNetwork && r.Name == "":
-		case r.Kind == catalog.KindMachine && (has(kindShare, r.Name) || has(catalog.KindApp, r.Name) || has(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))):
+		case r.Kind == catalog.KindMachine &&
+			(has(kindShare, r.Name) || has(catalog.KindApp, r.Name) ||
+				has(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))):
 		case r.Kind == "app image" && r.Name != "": // it may be in a registry, or in a file that the client imports
 		case d.Kind == catalog.KindMachine && r.Kind == catalog.KindImage && strings.Contains(r.Name, "://"): // it will be downloaded
 		case r.Kind == "app image", r.Kind == catalog.KindImage && image.IsLocalFile(r.Name):

@@ -37,7 +37,8 @@ func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1
 	}
 	p, target := newPruner(now, desired, scope), object(req.GetKind(), req.GetName())
 	if !p.matches(target) || p.reasonToKeep(target) != "" {
-		return nil, resource.Errorf(resource.ReasonConflict, "cannot prune %s: it does not match the selector, is defined in the applied files, or is in use", target)
+		return nil, resource.Errorf(resource.ReasonConflict,
+			"cannot prune %s: it does not match the selector, is defined in the applied files, or is in use", target)
 	}
 	removal := p.removal(target)
 	if err := p.check(removal); err != nil {
@@ -218,7 +219,8 @@ func (p pruner) check(r *argonv1.PruneStep) error {
 	destroyed := []resource.Object{keyOf(r.GetResource())}
 	for _, v := range r.GetVolumes() {
 		if p.declared[object(catalog.KindVolume, v)] {
-			return resource.Errorf(resource.ReasonInUse, "pruning %s would destroy volume %s, which is in a document that is being applied", destroyed[0], v)
+			return resource.Errorf(resource.ReasonInUse,
+				"pruning %s would destroy volume %s, which is in a document that is being applied", destroyed[0], v)
 		}
 		destroyed = append(destroyed, object(catalog.KindVolume, v))
 	}
@@ -239,9 +241,14 @@ func (p *State) ownerOf(volume string) string {
 }
 
 func (p pruner) removal(key resource.Object) *argonv1.PruneStep {
-	r := &argonv1.PruneStep{Resource: &argonv1.ResourceRef{Kind: key.Kind, Name: key.Name}, Revision: p.state.meta[key].GetRevision(), Running: p.state.running[key]}
+	r := &argonv1.PruneStep{
+		Resource: &argonv1.ResourceRef{Kind: key.Kind, Name: key.Name}, Revision: p.state.meta[key].GetRevision(),
+		Running: p.state.running[key],
+	}
 	if m, ok := p.state.resources[key].(*argonv1.CreateMachineRequest); ok && !p.keepData {
-		r.Volumes = slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(v string) bool { return p.state.ownerOf(v) != key.Name })
+		r.Volumes = slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(v string) bool {
+			return p.state.ownerOf(v) != key.Name
+		})
 	}
 	return r
 }
@@ -290,21 +297,30 @@ func (u user) needs(r *argonv1.PruneStep) bool {
 }
 
 func removeVolume(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: r.GetName(), Revision: r.GetRevision(), AcceptedLosses: r.GetAcceptedLosses()})
+	_, err := mutate(ctx, c, c.Volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{
+		Name: r.GetName(), Revision: r.GetRevision(), AcceptedLosses: r.GetAcceptedLosses(),
+	})
 	return err
 }
 
 func removeShare(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Shares.RemoveShare, &argonv1.RemoveShareRequest{Name: r.GetName(), Revision: r.GetRevision(), AcceptedLosses: r.GetAcceptedLosses()})
+	_, err := mutate(ctx, c, c.Shares.RemoveShare, &argonv1.RemoveShareRequest{
+		Name: r.GetName(), Revision: r.GetRevision(), AcceptedLosses: r.GetAcceptedLosses(),
+	})
 	return err
 }
 
 func removeMachine(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: r.GetName(), KeepVolumes: r.GetKeepData(), Revision: r.GetRevision(), Force: r.GetForce(), AcceptedLosses: r.GetAcceptedLosses()})
+	_, err := mutate(ctx, c, c.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{
+		Name: r.GetName(), KeepVolumes: r.GetKeepData(), Revision: r.GetRevision(), Force: r.GetForce(),
+		AcceptedLosses: r.GetAcceptedLosses(),
+	})
 	return err
 }
 
 func removeApp(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Apps.RemoveApp, &argonv1.RemoveAppRequest{Name: r.GetName(), Revision: r.GetRevision(), Force: r.GetForce(), AcceptedLosses: r.GetAcceptedLosses()})
+	_, err := mutate(ctx, c, c.Apps.RemoveApp, &argonv1.RemoveAppRequest{
+		Name: r.GetName(), Revision: r.GetRevision(), Force: r.GetForce(), AcceptedLosses: r.GetAcceptedLosses(),
+	})
 	return err
 }

@@ -85,7 +85,9 @@ func declaredLogins(desired []*Document) map[string]image.Login {
 	logins := map[string]image.Login{}
 	for _, d := range desired {
 		if r, ok := d.Request.(*argonv1.SetRegistryRequest); ok && r.GetPassword() != "" {
-			logins[d.Name] = image.Login{Username: r.GetUsername(), Password: r.GetPassword(), CAPEM: r.GetCaPem(), PlainHTTP: r.GetPlainHttp()}
+			logins[d.Name] = image.Login{
+				Username: r.GetUsername(), Password: r.GetPassword(), CAPEM: r.GetCaPem(), PlainHTTP: r.GetPlainHttp(),
+			}
 		}
 	}
 	return logins

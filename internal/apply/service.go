@@ -231,7 +231,10 @@ func (p *State) imageOf(s Step) *argonv1.StepImage {
 	if source == "" {
 		return nil
 	}
-	return &argonv1.StepImage{Source: source, Format: format, Name: p.names[object(kind, fetch.Redact(source))], Manifest: s.file.GetName(), Pull: s.pull}
+	return &argonv1.StepImage{
+		Source: source, Format: format, Name: p.names[object(kind, fetch.Redact(source))], Manifest: s.file.GetName(),
+		Pull: s.pull,
+	}
 }
 
 // setImage makes a step use the named image.
@@ -332,7 +335,8 @@ func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep
 			continue
 		}
 		if name == "" {
-			return nil, resource.Errorf(resource.ReasonNotFound, "%s: %s: image %q has not been imported", s.Where, s.Document, fetch.Redact(needed.GetSource()))
+			return nil, resource.Errorf(resource.ReasonNotFound, "%s: %s: image %q has not been imported",
+				s.Where, s.Document, fetch.Redact(needed.GetSource()))
 		}
 		s.setImage(name)
 	}

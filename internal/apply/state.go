@@ -153,7 +153,10 @@ func (p *State) readShares(ctx context.Context, c Service) error {
 	list, err := query(ctx, c.Shares.ListShares, &argonv1.ListSharesRequest{})
 	for _, v := range list.GetShares() {
 		meta := v.GetMeta()
-		p.add(kindShare, meta, &argonv1.CreateShareRequest{Name: meta.GetName(), Spec: v.GetSpec(), Labels: meta.GetLabels(), DeletionProtection: meta.GetDeletionProtection()})
+		p.add(kindShare, meta, &argonv1.CreateShareRequest{
+			Name: meta.GetName(), Spec: v.GetSpec(), Labels: meta.GetLabels(),
+			DeletionProtection: meta.GetDeletionProtection(),
+		})
 		p.shareVolumes[v.GetVolume()] = true
 		if m := v.GetFileServer().GetMachine(); m != nil { // firewall rules and floating IPs refer to the file server as a machine
 			p.refer(catalog.KindMachine, m.GetMeta(), meta.GetName())
@@ -169,10 +172,14 @@ func (p *State) readMachines(ctx context.Context, c Service) error {
 		p.running[object(catalog.KindMachine, m.GetMeta().GetName())] = record.ToRun(m) || !record.AtRest(m)
 		var volumes []*argonv1.AppVolume
 		for i, at := range m.GetSpec().GetContainer().GetMounts() { // mounted volumes follow the boot disk
-			volumes = append(volumes, &argonv1.AppVolume{Name: v.GetVolumeNames()[i+1], Path: at.GetPath(), ReadOnly: at.GetReadOnly(), NoCopy: at.GetNoCopy(), SubPath: at.GetSubPath()})
+			volumes = append(volumes, &argonv1.AppVolume{
+				Name: v.GetVolumeNames()[i+1], Path: at.GetPath(), ReadOnly: at.GetReadOnly(), NoCopy: at.GetNoCopy(),
+				SubPath: at.GetSubPath(),
+			})
 		}
 		p.add(catalog.KindMachine, m.GetMeta(), &argonv1.CreateMachineRequest{
-			Volumes: volumes, Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels(), Spec: m.GetSpec(), Stopped: m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING,
+			Volumes: volumes, Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels(), Spec: m.GetSpec(),
+			Stopped:            m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING,
 			DeletionProtection: m.GetMeta().GetDeletionProtection(),
 		})
 	}
@@ -187,9 +194,14 @@ func (p *State) readApps(ctx context.Context, c Service) error {
 			continue
 		}
 		finished := app.GetRunEnded() != nil && app.GetSpec().GetJob().GetSchedule() == ""
-		p.running[object(catalog.KindApp, app.GetMeta().GetName())] = app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !finished
-		p.halted[object(catalog.KindApp, app.GetMeta().GetName())] = app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_STOPPED || finished && v.GetFailed() > 0
-		p.add(catalog.KindApp, app.GetMeta(), &argonv1.CreateAppRequest{Name: app.GetMeta().GetName(), Spec: app.GetSpec(), Labels: app.GetMeta().GetLabels(), DeletionProtection: app.GetMeta().GetDeletionProtection()})
+		p.running[object(catalog.KindApp, app.GetMeta().GetName())] = app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING &&
+			!finished
+		p.halted[object(catalog.KindApp, app.GetMeta().GetName())] = app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_STOPPED ||
+			finished && v.GetFailed() > 0
+		p.add(catalog.KindApp, app.GetMeta(), &argonv1.CreateAppRequest{
+			Name: app.GetMeta().GetName(), Spec: app.GetSpec(), Labels: app.GetMeta().GetLabels(),
+			DeletionProtection: app.GetMeta().GetDeletionProtection(),
+		})
 		for _, m := range v.GetInstances() { // firewall rules and floating IPs refer to instances as machines
 			p.refer(catalog.KindMachine, m.GetMachine().GetMeta(), m.GetMachine().GetMeta().GetName())
 		}

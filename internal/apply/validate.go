@@ -103,8 +103,12 @@ func omitPlannedStorage(spec *argonv1.AppSpec, steps []Step) {
 	planned := func(kind, name string) bool {
 		return slices.ContainsFunc(steps, func(s Step) bool { return s.Object == object(kind, name) })
 	}
-	spec.Volumes = slices.DeleteFunc(spec.Volumes, func(v *argonv1.AppVolume) bool { return planned(catalog.KindVolume, appplan.VolumeName(v, 1)) })
-	spec.Template.Shares = slices.DeleteFunc(spec.Template.Shares, func(m *argonv1.ShareMount) bool { return planned(kindShare, m.GetName()) })
+	spec.Volumes = slices.DeleteFunc(spec.Volumes, func(v *argonv1.AppVolume) bool {
+		return planned(catalog.KindVolume, appplan.VolumeName(v, 1))
+	})
+	spec.Template.Shares = slices.DeleteFunc(spec.Template.Shares, func(m *argonv1.ShareMount) bool {
+		return planned(kindShare, m.GetName())
+	})
 }
 
 func (c Service) dryRunApp(ctx context.Context, st *catalog.State, s Step, request *argonv1.CreateAppRequest) (*catalog.State, error) {

@@ -47,7 +47,9 @@ func extractContent(b *argonv1.CloudInit) (contentPart, error) {
 	if len(b.GetUserData()) == 0 && len(b.GetNetworkConfig()) == 0 {
 		return contentPart{id: b.GetContentId()}, nil
 	}
-	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(&argonv1.CloudInit{UserData: b.GetUserData(), NetworkConfig: b.GetNetworkConfig()})
+	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(&argonv1.CloudInit{
+		UserData: b.GetUserData(), NetworkConfig: b.GetNetworkConfig(),
+	})
 	if err != nil {
 		return contentPart{}, fmt.Errorf("catalog: encode cloud-init data: %w", err)
 	}

@@ -239,7 +239,10 @@ func (t descriptor[T]) empty() Record { return t.newRecord() }
 func (t descriptor[T]) index(st *State) *tree { return &t.records(st).links }
 
 func (t descriptor[T]) properties() properties {
-	return properties{inState: t.records != nil, named: t.nameOf != nil, transactional: t.transactional, leaf: t.leaf, private: t.privacy.redact != nil}
+	return properties{
+		inState: t.records != nil, named: t.nameOf != nil, transactional: t.transactional, leaf: t.leaf,
+		private: t.privacy.redact != nil,
+	}
 }
 
 func (t descriptor[T]) describes(r Record) bool {

@@ -239,7 +239,10 @@ func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, onStart
 
 // Follow is like Watch, but also passes cursors for Resume: onStart gets the position before the
 // first event, and handle gets the position after each event.
-func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, onStart func(EventCursor) error, handle func(*argonv1.Event, EventCursor) error) error {
+func (e *Events) Follow(
+	ctx context.Context, backlog int, of EventFilter, onStart func(EventCursor) error,
+	handle func(*argonv1.Event, EventCursor) error,
+) error {
 	list, seen, err := e.list(ctx, max(backlog, 1), of)
 	if err != nil {
 		return err
@@ -263,7 +266,10 @@ func (e *Events) Follow(ctx context.Context, backlog int, of EventFilter, onStar
 
 // Resume continues a Follow after a cursor, on any server. It returns ErrCursor if the catalog
 // never reached that position, as after a restore.
-func (e *Events) Resume(ctx context.Context, from EventCursor, of EventFilter, onStart func(EventCursor) error, handle func(*argonv1.Event, EventCursor) error) error {
+func (e *Events) Resume(
+	ctx context.Context, from EventCursor, of EventFilter, onStart func(EventCursor) error,
+	handle func(*argonv1.Event, EventCursor) error,
+) error {
 	res, err := e.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
 	if err != nil {
 		return fmt.Errorf("catalog: resume events: %w", err)

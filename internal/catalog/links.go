@@ -105,7 +105,9 @@ func volumeLinks(v *argonv1.Volume) []string {
 	switch {
 	case slices.ContainsFunc(v.GetReplicas(), (*argonv1.Replica).GetMoving):
 		links = append(links, moving)
-	case slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC }):
+	case slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+		return r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
+	}):
 		links = append(links, unsettled)
 	}
 	if v.GetScrub().GetRequested() > v.GetScrub().GetFinished() {

@@ -14,7 +14,9 @@ import (
 // key, which is its name, or "" for the default project. See record.ProjectKey.
 
 // projectKinds lists the kinds whose records belong to a project.
-var projectKinds = []string{KindMachine, KindApp, KindVolume, KindCheckpoint, KindImage, KindSecret, KindNetwork, KindFloatingIP, KindFirewallRule}
+var projectKinds = []string{
+	KindMachine, KindApp, KindVolume, KindCheckpoint, KindImage, KindSecret, KindNetwork, KindFloatingIP, KindFirewallRule,
+}
 
 // OwnedByProjects reports whether the records of a kind belong to projects.
 func OwnedByProjects(kind string) bool { return slices.Contains(projectKinds, kind) }

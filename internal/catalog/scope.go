@@ -49,8 +49,10 @@ type serverScope struct {
 // additional volumes that the server's clients need, wherever they are stored.
 func computeScope(st *State, serverID string, volumeIDs []string) serverScope {
 	c := serverScope{
-		st: st, serverID: serverID, refs: map[Ref]struct{}{{KindServer, serverID}: {}, {KindUsage, serverID}: {}, {KindLease, serverID}: {}}, followed: map[Ref]struct{}{},
-		links: map[string]struct{}{}, networks: map[string]struct{}{},
+		st: st, serverID: serverID,
+		refs:     map[Ref]struct{}{{KindServer, serverID}: {}, {KindUsage, serverID}: {}, {KindLease, serverID}: {}},
+		followed: map[Ref]struct{}{},
+		links:    map[string]struct{}{}, networks: map[string]struct{}{},
 	}
 	for _, link := range []string{toServer(serverID), toOrigin(serverID), toLast(serverID)} {
 		c.links[link] = struct{}{}
@@ -268,7 +270,10 @@ func (c serverScope) extent(r Ref, record proto.Message) extent {
 // machines shares a network with m.
 func briefMachine(m *argonv1.Machine) *argonv1.Machine {
 	return &argonv1.Machine{
-		Meta:       &argonv1.Meta{Id: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Project: m.GetMeta().GetProject(), Labels: m.GetMeta().GetLabels()},
+		Meta: &argonv1.Meta{
+			Id: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Project: m.GetMeta().GetProject(),
+			Labels: m.GetMeta().GetLabels(),
+		},
 		Spec:       &argonv1.MachineSpec{Networks: m.GetSpec().GetNetworks(), Shares: m.GetSpec().GetShares()},
 		Assignment: &argonv1.Assignment{ServerId: m.GetAssignment().GetServerId()},
 		InstanceOf: m.GetInstanceOf(),
@@ -339,11 +344,13 @@ func sameReferences(was, is proto.Message) bool {
 	switch is := is.(type) {
 	case *argonv1.Machine:
 		was, ok := was.(*argonv1.Machine)
-		return ok && proto.Equal(was.GetAssignment(), is.GetAssignment()) && proto.Equal(was.GetRun(), is.GetRun()) && proto.Equal(was.GetSpec(), is.GetSpec())
+		return ok && proto.Equal(was.GetAssignment(), is.GetAssignment()) && proto.Equal(was.GetRun(), is.GetRun()) &&
+			proto.Equal(was.GetSpec(), is.GetSpec())
 	case *argonv1.Volume:
 		was, ok := was.(*argonv1.Volume)
 		a, b := was.GetAttachment(), is.GetAttachment()
-		return ok && a.GetMachineId() == b.GetMachineId() && a.GetRequestedBy() == b.GetRequestedBy() && proto.Equal(was.GetBase(), is.GetBase())
+		return ok && a.GetMachineId() == b.GetMachineId() && a.GetRequestedBy() == b.GetRequestedBy() &&
+			proto.Equal(was.GetBase(), is.GetBase())
 	}
 	return false
 }
@@ -469,10 +476,12 @@ func (p *followerState) advance(st *State, changes Changes, volumeIDs []string) 
 	now := before
 	now.st = st
 	candidates := []map[Ref]struct{}{changes.Refs}
-	if before.st == nil || changes.All || !slices.Equal(volumeIDs, p.volumeIDs) || before.changedBy(st, before.structuralChanges(st, changes)) {
+	if before.st == nil || changes.All || !slices.Equal(volumeIDs, p.volumeIDs) ||
+		before.changedBy(st, before.structuralChanges(st, changes)) {
 		now = computeScope(st, p.serverID, volumeIDs)
 		now.version = before.version + 1
-		candidates = append(candidates, refsDifference(before.refs, now.refs), refsDifference(now.refs, before.refs), changedNetworkMembers(before, now, changes.All), now.checkpoints())
+		candidates = append(candidates, refsDifference(before.refs, now.refs), refsDifference(now.refs, before.refs),
+			changedNetworkMembers(before, now, changes.All), now.checkpoints())
 	}
 	switch {
 	case before.st == nil:

@@ -150,7 +150,9 @@ func (s *followerSession) respond(ctx context.Context, req *argonv1.FollowCatalo
 		if n == len(records) {
 			break
 		}
-		if err := s.responses.Send(&argonv1.FollowCatalogResponse{Revision: st.Revision, Records: records[:n], More: true, ServersKept: kept}); err != nil {
+		if err := s.responses.Send(&argonv1.FollowCatalogResponse{
+			Revision: st.Revision, Records: records[:n], More: true, ServersKept: kept,
+		}); err != nil {
 			return err
 		}
 		records = records[n:]
@@ -164,7 +166,9 @@ func (s *followerSession) respond(ctx context.Context, req *argonv1.FollowCatalo
 
 // pendingUpdates returns the latest state and the records that the follower has not yet received.
 // The state is nil if the call is ending.
-func (s *followerSession) pendingUpdates(ctx context.Context, volumeIDs []string, known *argonv1.KnownServers) (*State, []*argonv1.CatalogRecord, error) {
+func (s *followerSession) pendingUpdates(
+	ctx context.Context, volumeIDs []string, known *argonv1.KnownServers,
+) (*State, []*argonv1.CatalogRecord, error) {
 	if st := s.view.stateIfUnchanged(s.listener); st != nil && slices.Equal(volumeIDs, s.portion.volumeIDs) {
 		s.portion.scope.st = st
 		return st, nil, nil

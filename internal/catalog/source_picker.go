@@ -142,7 +142,8 @@ func (v *View) readSources(ctx context.Context) (st *State, err error) {
 		}
 	}
 	if len(reads) > 0 {
-		if err := v.readInto(ctx, st, append(reads, clientv3.OpGet(servers.key(v.source.ServerID)))...); err != nil || st.Servers.Len() > 1 {
+		if err := v.readInto(ctx, st, append(reads, clientv3.OpGet(servers.key(v.source.ServerID)))...); err != nil ||
+			st.Servers.Len() > 1 {
 			return st, err
 		}
 	}

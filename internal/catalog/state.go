@@ -75,7 +75,10 @@ func NewState() *State {
 func (st *State) Clone() *State { return st.cloneIn(st.project) }
 
 func (st *State) cloneIn(project string) *State {
-	next := &State{Revision: st.Revision, Cluster: st.Cluster, Full: st.Full, ScopeServerID: st.ScopeServerID, Damaged: st.Damaged, project: project}
+	next := &State{
+		Revision: st.Revision, Cluster: st.Cluster, Full: st.Full, ScopeServerID: st.ScopeServerID, Damaged: st.Damaged,
+		project: project,
+	}
 	for _, k := range stateKinds {
 		k.initRecords(next, st)
 	}

@@ -156,9 +156,11 @@ func checkSchema(version string) error {
 	case err != nil:
 		return fmt.Errorf("catalog: %w: %q is not a number; restore a backup", ErrSchema, version)
 	case v > SchemaVersion:
-		return fmt.Errorf("catalog: %w: found %d, but this binary supports up to %d; install the newer argon on this server", ErrSchema, v, SchemaVersion)
+		return fmt.Errorf("catalog: %w: found %d, but this binary supports up to %d; install the newer argon on this server",
+			ErrSchema, v, SchemaVersion)
 	case v < SchemaVersion:
-		return fmt.Errorf("catalog: %w: found %d, but this binary requires %d; install the older argon on this server", ErrSchema, v, SchemaVersion)
+		return fmt.Errorf("catalog: %w: found %d, but this binary requires %d; install the older argon on this server",
+			ErrSchema, v, SchemaVersion)
 	}
 	return nil
 }

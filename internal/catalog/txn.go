@@ -129,7 +129,10 @@ func (x *Txn) SealedBy(ctx context.Context, keyID string) *Txn {
 	if err != nil && x.err == nil {
 		x.err = err
 	}
-	x.changes = append(x.changes, change{what: "the cluster record", key: clusterKey, guards: []guard{{key: clusterKey, revision: revision, refused: changed}}})
+	x.changes = append(x.changes, change{
+		what: "the cluster record", key: clusterKey,
+		guards: []guard{{key: clusterKey, revision: revision, refused: changed}},
+	})
 	return x
 }
 

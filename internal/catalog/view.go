@@ -447,7 +447,8 @@ func (v *View) publish(st *State, changes Changes) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.state != nil && st.Revision < v.state.Revision {
-		return fmt.Errorf("catalog: etcd revision went back to %d from %d: if etcd was restored from a copy, restart argon on this server", st.Revision, v.state.Revision)
+		return fmt.Errorf("catalog: etcd revision went back to %d from %d: if etcd was restored from a copy, restart argon on this server",
+			st.Revision, v.state.Revision)
 	}
 	if st.ScopeServerID != "" && v.whole > 0 {
 		return errOtherSource // a caller now needs the full catalog

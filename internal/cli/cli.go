@@ -104,24 +104,37 @@ several), or to a remote cluster after "argon login".`,
 	}
 	flags := root.PersistentFlags()
 	flags.StringVar(&sess.Dir, "dir", "", "data directory of the local server (default $ARGON_DIR or "+client.DefaultDir+")")
-	flags.StringVar(&sess.Socket, "socket", "", "path of the local server's admin socket; needed only if the server was started with --run-dir")
-	flags.StringVar(&sess.Server, "server", "", "connect over HTTPS to `HOST[:PORT]`, or to the first server in a comma-separated list that responds (default $ARGON_SERVER, or the list saved in --certs)")
-	flags.StringVar(&sess.Project, "project", "", "act in the project `NAME` (default $ARGON_PROJECT, the project saved with the login, or \"default\")")
+	flags.StringVar(&sess.Socket, "socket", "",
+		"path of the local server's admin socket; needed only if the server was started with --run-dir")
+	flags.StringVar(&sess.Server, "server", "",
+		"connect over HTTPS to `HOST[:PORT]`, or to the first server in a comma-separated list that responds (default $ARGON_SERVER, or the list saved in --certs)")
+	flags.StringVar(&sess.Project, "project", "",
+		"act in the project `NAME` (default $ARGON_PROJECT, the project saved with the login, or \"default\")")
 	completion.Flag(sess, root, "project", completion.ProjectNames)
-	flags.StringVar(&sess.Certs, "certs", "", "`DIR` that holds the login or client certificate, and the server list for remote access (default $ARGON_CERTS or ~/.config/argon)")
-	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess), registry.NewCommand(sess), volume.NewCommand(sess), share.NewCommand(sess), snapshot.NewCommand(sess), checkpoint.NewCommand(sess), backup.NewCommand(sess),
+	flags.StringVar(&sess.Certs, "certs", "",
+		"`DIR` that holds the login or client certificate, and the server list for remote access (default $ARGON_CERTS or ~/.config/argon)")
+	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess),
+		registry.NewCommand(sess), volume.NewCommand(sess), share.NewCommand(sess), snapshot.NewCommand(sess),
+		checkpoint.NewCommand(sess), backup.NewCommand(sess),
 		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess, app.AwaitUpdates),
 		apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewDeleteCommand(sess), apply.NewGetCommand(sess),
 		apply.NewEditCommand(sess), apply.NewExplainCommand(sess),
 		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
-	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), top.NewCommand(sess), events.NewCommand(sess), task.NewCommand(sess), events.NewLogsCommand(sess), notifier.NewCommand(sess), support.NewCommand(sess), server.NewCommand(sess), disk.NewCommand(sess), devicepool.NewCommand(sess), store.NewCommand(sess), cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
-		access.NewTokenCommand(sess), access.NewClientCommand(sess), cluster.NewCommand(sess), balance.NewCommand(sess), sim.NewCommand(sess), cluster.NewUpgradeCommand(sess))
-	addGroup(root, "Users and projects", login.NewWebCommand(sess), login.NewCommand(sess), login.NewLogoutCommand(sess), login.NewWhoAmICommand(sess),
+	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), top.NewCommand(sess), events.NewCommand(sess),
+		task.NewCommand(sess), events.NewLogsCommand(sess), notifier.NewCommand(sess), support.NewCommand(sess),
+		server.NewCommand(sess), disk.NewCommand(sess), devicepool.NewCommand(sess), store.NewCommand(sess),
+		cluster.NewInitCommand(sess), cluster.NewJoinCommand(sess),
+		access.NewTokenCommand(sess), access.NewClientCommand(sess), cluster.NewCommand(sess), balance.NewCommand(sess),
+		sim.NewCommand(sess), cluster.NewUpgradeCommand(sess))
+	addGroup(root, "Users and projects", login.NewWebCommand(sess), login.NewCommand(sess),
+		login.NewLogoutCommand(sess), login.NewWhoAmICommand(sess),
 		project.NewCommand(sess), user.NewCommand(sess), user.NewGroupCommand(sess), user.NewRoleCommand(sess),
 		login.NewTokenCommand(sess), login.NewSessionCommand(sess), login.NewOIDCCommand(sess), events.NewAuditCommand(sess))
 	addGroup(root, "Demo and development", dev.NewDemoCommand(sess), dev.NewCommand(sess))
-	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(), helper.NewShimCommand(sess), helper.NewSetupCommand(sess))
-	root.AddCommand(helper.NewXenShimCommand(sess), helper.NewXenCleanupCommand(sess), helper.NewShareArchiveCommand(sess), helper.NewComposeCommand(sess))
+	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(),
+		helper.NewShimCommand(sess), helper.NewSetupCommand(sess))
+	root.AddCommand(helper.NewXenShimCommand(sess), helper.NewXenCleanupCommand(sess),
+		helper.NewShareArchiveCommand(sess), helper.NewComposeCommand(sess))
 	root.SetFlagErrorFunc(command.FlagError)
 	root.SetUsageFunc(command.PrintUsage)
 	completion.SetUp(root)
@@ -170,7 +183,10 @@ func trackStarted(sess *session.Session, cmd *cobra.Command) {
 
 // addAllProjects adds --all-projects to the commands that list the objects of projects.
 func addAllProjects(sess *session.Session, root *cobra.Command) {
-	for _, name := range []string{"machine ls", "app ls", "volume ls", "share ls", "image ls", "secret ls", "floating-ip ls", "task ls", "role ls", "events", "audit", "top"} {
+	for _, name := range []string{
+		"machine ls", "app ls", "volume ls", "share ls", "image ls", "secret ls", "floating-ip ls", "task ls",
+		"role ls", "events", "audit", "top",
+	} {
 		cmd, _, _ := root.Find(strings.Fields(name))
 		sess.AddAllProjectsFlag(cmd)
 	}

@@ -40,7 +40,9 @@ func (a Admin) DeleteToken(ctx context.Context, id string) error {
 }
 
 // IssueClient issues a client certificate.
-func (a Admin) IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *argonv1.User, ttl time.Duration, by string) (string, error) {
+func (a Admin) IssueClient(
+	ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *argonv1.User, ttl time.Duration, by string,
+) (string, error) {
 	return a.member.Issuer.IssueClient(ctx, req, owner, ttl, by)
 }
 

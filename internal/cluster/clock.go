@@ -24,7 +24,8 @@ func (m *Member) CheckClock() error {
 	for _, cert := range []*x509.Certificate{ca, own} {
 		if now.Before(cert.NotBefore) || now.After(ca.NotAfter) {
 			return fmt.Errorf("%w: local time is %s, but the certificate of %q is valid from %s to %s: set the clock", certs.ErrClock,
-				now.UTC().Format(time.RFC3339), cert.Subject.CommonName, cert.NotBefore.UTC().Format(time.RFC3339), cert.NotAfter.UTC().Format(time.RFC3339))
+				now.UTC().Format(time.RFC3339), cert.Subject.CommonName, cert.NotBefore.UTC().Format(time.RFC3339),
+				cert.NotAfter.UTC().Format(time.RFC3339))
 		}
 	}
 	return nil

@@ -45,11 +45,13 @@ func (m *Member) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.I
 // caller must hold m.setup.
 func (m *Member) setupAddress(asked string) (address string, err error) {
 	if id := m.currentIdentity(); id.ServerID != "" {
-		return "", fmt.Errorf("%w: this is server %s of cluster %s: to use the host for another cluster, choose another directory with --dir", ErrConfigured, id.ServerName, id.ClusterName)
+		return "", fmt.Errorf("%w: this is server %s of cluster %s: to use the host for another cluster, choose another directory with --dir",
+			ErrConfigured, id.ServerName, id.ClusterName)
 	}
 	switch started := m.opts.Address; {
 	case asked != "" && started != "" && asked != started:
-		return "", fmt.Errorf("this server was started with --address %s: omit --address %s here, or restart the server without --address", started, asked)
+		return "", fmt.Errorf("this server was started with --address %s: omit --address %s here, or restart the server without --address",
+			started, asked)
 	case asked == "":
 		asked = started
 	}
@@ -153,6 +155,7 @@ func (m *Member) newServer(address, name, zone string, witness bool) *argonv1.Se
 func withDefaults(s *argonv1.Settings) *argonv1.Settings {
 	all := &argonv1.Settings{}
 	proto.Merge(all, s)
-	all.Lease, all.ReplicaGrace, all.VoterGrace = durationpb.New(record.Lease(s)), durationpb.New(record.ReplicaGrace(s)), durationpb.New(record.VoterGrace(s))
+	all.Lease, all.ReplicaGrace, all.VoterGrace = durationpb.New(record.Lease(s)),
+		durationpb.New(record.ReplicaGrace(s)), durationpb.New(record.VoterGrace(s))
 	return all
 }

@@ -21,7 +21,8 @@ func (m *Member) LateServers(ctx context.Context, left time.Duration) (serverIDs
 // addresses. A TCP connection would prove nothing, because the kernel also accepts connections for
 // a stopped process.
 func (m *Member) Probe(ctx context.Context, s *argonv1.Server) error {
-	tcp, err := m.Paths.Dial(ctx, multipath.HostPort(s.GetAddress(), s.GetApiPort()), multipath.HostPort(s.GetDataAddress(), s.GetApiPort()))
+	tcp, err := m.Paths.Dial(ctx, multipath.HostPort(s.GetAddress(), s.GetApiPort()),
+		multipath.HostPort(s.GetDataAddress(), s.GetApiPort()))
 	if err != nil {
 		return fmt.Errorf("probe server %s: %w", s.GetMeta().GetName(), err)
 	}

@@ -241,7 +241,8 @@ func checkPorts(id *identity.Server, ports identity.Ports) error {
 		{"etcd", ports.Etcd, id.Ports.Etcd},
 	} {
 		if p.now != 0 && p.now != p.made {
-			return fmt.Errorf("this server was set up with %s port %d, which cannot be changed to %d: start it with --%s-port %d, or remove it from the cluster and join it again to use other ports", p.flag, p.made, p.now, p.flag, p.made)
+			return fmt.Errorf("this server was set up with %s port %d, which cannot be changed to %d: start it with --%s-port %d, or remove it from the cluster and join it again to use other ports",
+				p.flag, p.made, p.now, p.flag, p.made)
 		}
 	}
 	return nil
@@ -392,7 +393,8 @@ func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}
 		if chans.IsClosed(p.Credentials.Removed.Done) {
 			return p.CheckMembership(nil)
 		}
-		retry := catalog.Unavailable(err) || errors.Is(err, etcd.ErrConfined) // After ErrConfined, the next attempt uses the typed RPCs for confined servers instead of the etcd API.
+		// After ErrConfined, the next attempt uses the typed RPCs for confined servers instead of the etcd API.
+		retry := catalog.Unavailable(err) || errors.Is(err, etcd.ErrConfined)
 		if err == nil || !retry && !errors.Is(err, context.DeadlineExceeded) && !chans.IsClosed(news) || ctx.Err() != nil {
 			return err
 		}

@@ -115,7 +115,8 @@ func (p *Planner) service(app *argonv1.App, instances map[uint32]*argonv1.Machin
 		}
 	}
 	if what := appplan.UpdateWaitsFor(p.st, app); what != "" {
-		if appplan.StartsFirst(app.GetSpec()) && slices.ContainsFunc(current, func(m *argonv1.Machine) bool { return !appplan.Serving(m) }) {
+		if appplan.StartsFirst(app.GetSpec()) &&
+			slices.ContainsFunc(current, func(m *argonv1.Machine) bool { return !appplan.Serving(m) }) {
 			delete(instances, appplan.SurgeNumber(app.GetSpec())) // The surge instance is substituting for a regular one.
 		}
 		p.removeSurplus(instances)
@@ -253,7 +254,9 @@ func (p *Planner) volumeFor(app *argonv1.App, want *argonv1.AppVolume, place app
 		}
 		servers, err := p.ledger.PlaceReplicas(replicas)
 		if len(servers) == 0 && want.GetLocal() && place.ServerID == "" { // sharing a server is better than having no volume
-			replicas.Never = slices.DeleteFunc(replicas.Never, func(id string) bool { return appplan.MatchesServer(p.st, app, p.st.Servers.Get(id)) })
+			replicas.Never = slices.DeleteFunc(replicas.Never, func(id string) bool {
+				return appplan.MatchesServer(p.st, app, p.st.Servers.Get(id))
+			})
 			return p.ledger.PlaceReplicas(replicas)
 		}
 		return servers, err
@@ -299,7 +302,8 @@ func (p *Planner) syncInstance(app *argonv1.App, m *argonv1.Machine) *argonv1.Ma
 	if image := p.nextImage(app, next); image != m.GetInstanceOf().GetNextImageId() {
 		next.InstanceOf.NextImageId, why = image, cmp.Or(why, "has a different image to prepare")
 	}
-	if c := next.GetInstanceOf(); c.GetWithdrawn() != nil && (c.GetRevision() == app.GetRevision() && record.Healthy(m) || !p.othersServe(m)) {
+	c := next.GetInstanceOf()
+	if c.GetWithdrawn() != nil && (c.GetRevision() == app.GetRevision() && record.Healthy(m) || !p.othersServe(m)) {
 		c.Withdrawn, why = nil, cmp.Or(why, "returns to load balancing")
 	}
 	if why == "" {
@@ -321,7 +325,8 @@ func (p *Planner) removeInstance(m *argonv1.Machine) {
 // removeApp deletes an app's record. Its volumes remain, except for one with NFS recovery records only.
 func (p *Planner) removeApp(app *argonv1.App) {
 	var put []proto.Message
-	if v := catalog.NamedIn(&p.st.Volumes, app.GetMeta().GetProject(), sharerecord.RecoveryVolumeName(app.GetMeta().GetName())); v != nil && app.GetSubvolume() != nil {
+	v := catalog.NamedIn(&p.st.Volumes, app.GetMeta().GetProject(), sharerecord.RecoveryVolumeName(app.GetMeta().GetName()))
+	if v != nil && app.GetSubvolume() != nil {
 		v = proto.CloneOf(v)
 		v.Removing, put = true, append(put, v)
 	}
@@ -336,7 +341,9 @@ func (p *Planner) removeApp(app *argonv1.App) {
 // of them available. While surgePending is set, it replaces only unhealthy instances. It returns the
 // reason if the update cannot proceed.
 func (p *Planner) update(app *argonv1.App, instances []*argonv1.Machine, surgePending bool) (problem string) {
-	stale := slices.DeleteFunc(slices.Clone(instances), func(m *argonv1.Machine) bool { return m.GetInstanceOf().GetRevision() == app.GetRevision() })
+	stale := slices.DeleteFunc(slices.Clone(instances), func(m *argonv1.Machine) bool {
+		return m.GetInstanceOf().GetRevision() == app.GetRevision()
+	})
 	if len(stale) == 0 {
 		return ""
 	}
@@ -385,7 +392,8 @@ func (p *Planner) replaceInstance(app *argonv1.App, m *argonv1.Machine) (problem
 	if p.misplaced(app, m) && record.Running(m) {
 		if why := p.unplaceableReason(m); why != "" {
 			p.wait()
-			return fmt.Sprintf("instance %d cannot move to a server with the required zone and labels: %s", m.GetInstanceOf().GetNumber(), why)
+			return fmt.Sprintf("instance %d cannot move to a server with the required zone and labels: %s",
+				m.GetInstanceOf().GetNumber(), why)
 		}
 	}
 	restart := p.needsRestart(app, m)
@@ -455,12 +463,18 @@ func (p *Planner) updateAppStatus(app *argonv1.App, instances []*argonv1.Machine
 	if proto.Equal(app, next) {
 		return
 	}
-	a := Action{Why: fmt.Sprintf("app %s: %s", app.GetMeta().GetName(), cmp.Or(problem, "desired state reached")), Put: []proto.Message{next}}
+	a := Action{
+		Why: fmt.Sprintf("app %s: %s", app.GetMeta().GetName(), cmp.Or(problem, "desired state reached")),
+		Put: []proto.Message{next},
+	}
 	switch {
 	case problem != app.GetProblem() && problem != "":
 		a.Events = []*argonv1.Event{record.AppEvent(app, argonv1.Severity_SEVERITY_WARNING, "app-incomplete", problem)}
 	case app.GetUpdating() && !next.GetUpdating():
-		a.Events = []*argonv1.Event{record.AppEvent(app, argonv1.Severity_SEVERITY_INFO, "app-updated", fmt.Sprintf("all instances are at revision %d", app.GetRevision()))}
+		a.Events = []*argonv1.Event{
+			record.AppEvent(app, argonv1.Severity_SEVERITY_INFO, "app-updated",
+				fmt.Sprintf("all instances are at revision %d", app.GetRevision())),
+		}
 	}
 	p.act(a)
 }

@@ -55,7 +55,8 @@ func (p *Planner) Balance() (moves []Action) {
 }
 
 func (p *Planner) balance() []Action {
-	if p.now.Before(p.balancer.lastSearch.Add(balanceInterval)) || !balance.Enabled(p.st) || balance.WaitReason(p.st, p.now, p.seen.Lost) != "" {
+	if p.now.Before(p.balancer.lastSearch.Add(balanceInterval)) || !balance.Enabled(p.st) ||
+		balance.WaitReason(p.st, p.now, p.seen.Lost) != "" {
 		return nil
 	}
 	p.balancer.lastSearch, p.actions = p.now, nil

@@ -183,7 +183,9 @@ func (p *Planner) schedule(m *argonv1.Machine) {
 	if every == 0 || busy || !record.Running(m) || !record.ToRun(m) || m.GetAssignment().GetMigration() != nil || !due {
 		return
 	}
-	c, memory, err := workload.NewCheckpoint(p.st, m, "", scheduled, workload.CheckpointIDs{Checkpoint: catalog.NewID(), Memory: catalog.NewID()}, p.now)
+	c, memory, err := workload.NewCheckpoint(p.st, m, "", scheduled, workload.CheckpointIDs{
+		Checkpoint: catalog.NewID(), Memory: catalog.NewID(),
+	}, p.now)
 	if err != nil {
 		p.wait()
 		p.act(Action{Why: "scheduled checkpoint failed", EventOnly: true, Events: []*argonv1.Event{
@@ -191,5 +193,8 @@ func (p *Planner) schedule(m *argonv1.Machine) {
 		}})
 		return
 	}
-	p.act(Action{Why: fmt.Sprintf("checkpoint %s of machine %s is due", c.GetMeta().GetName(), m.GetMeta().GetName()), Create: []proto.Message{c, memory}})
+	p.act(Action{
+		Why:    fmt.Sprintf("checkpoint %s of machine %s is due", c.GetMeta().GetName(), m.GetMeta().GetName()),
+		Create: []proto.Message{c, memory},
+	})
 }

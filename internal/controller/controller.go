@@ -71,7 +71,9 @@ func Run(ctx context.Context, o Options) error {
 			var plan []Action
 			o.Guard.Watch(s.st, quarantine.Loop(Name), func() { plan = p.Plan(s.st, s.changes, s.now, s.seen) })
 			took := time.Since(began)
-			if o.Planned(took); c.next.IsZero() { // Postpone the first check for missed changes, because a new leader plans every record anyway.
+			o.Planned(took)
+			if c.next.IsZero() {
+				// Postpone the first check for missed changes, because a new leader plans every record anyway.
 				c.next = began.Add(checkCostRatio * took)
 			}
 			if len(p.queue.backlog) == 0 && !changes(plan) {

@@ -51,7 +51,9 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 	if p.moving(from) >= record.Parallel(server.GetDrain()) || record.Running(m) && workload.PendingCheckpoint(p.st, m) != nil {
 		return
 	}
-	if app := p.st.Apps.Get(m.GetInstanceOf().GetAppId()); app != nil && record.Healthy(m) && p.disruptionBudget(app, slices.Collect(p.st.InstancesOf(app.GetMeta().GetId()))) < 1 {
+	app := p.st.Apps.Get(m.GetInstanceOf().GetAppId())
+	if app != nil && record.Healthy(m) &&
+		p.disruptionBudget(app, slices.Collect(p.st.InstancesOf(app.GetMeta().GetId()))) < 1 {
 		return // wait until more of the app's instances are healthy
 	}
 	if workload.DrainMigrationCanceled(server, m.GetAssignment()) {
@@ -133,7 +135,8 @@ func (p *Planner) projectedLedger(but *argonv1.Machine) *placement.Ledger {
 func (p *Planner) cancelMove(m *argonv1.Machine, why string) {
 	next := proto.CloneOf(m)
 	next.Assignment.Move = nil
-	message := fmt.Sprintf("is restarting on server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), drainReason(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
+	message := fmt.Sprintf("is restarting on server %s, which %s: %s",
+		p.name(m.GetAssignment().GetServerId()), drainReason(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
 	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-not-moved", message))
 }
 
@@ -144,7 +147,8 @@ func (p *Planner) moving(from string) int {
 		n++
 	}
 	for m := range p.st.MachinesOn(from) {
-		if m.GetAssignment().GetMigration() != nil && m.GetAssignment().GetServerId() == from && m.GetAssignment().GetMove().GetFromServerId() != from {
+		if m.GetAssignment().GetMigration() != nil && m.GetAssignment().GetServerId() == from &&
+			m.GetAssignment().GetMove().GetFromServerId() != from {
 			n++
 		}
 	}
@@ -154,7 +158,8 @@ func (p *Planner) moving(from string) int {
 // reportCannotMove emits a one-time event that explains why a machine cannot leave a drained
 // server.
 func (p *Planner) reportCannotMove(m *argonv1.Machine, why string) {
-	message := fmt.Sprintf("cannot leave server %s, which %s: %s", p.name(m.GetAssignment().GetServerId()), drainReason(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
+	message := fmt.Sprintf("cannot leave server %s, which %s: %s",
+		p.name(m.GetAssignment().GetServerId()), drainReason(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
 	p.act(Action{
 		Why: fmt.Sprintf("%s %s %s", record.Noun(m), m.GetMeta().GetName(), message), EventOnly: true,
 		Events: []*argonv1.Event{record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-not-moved", message)},
@@ -165,6 +170,7 @@ func (p *Planner) reportCannotMove(m *argonv1.Machine, why string) {
 func (p *Planner) endMove(m *argonv1.Machine) {
 	next := proto.CloneOf(m)
 	next.Assignment.Move = nil
-	message := fmt.Sprintf("moved from server %s to %s", p.name(m.GetAssignment().GetMove().GetFromServerId()), p.name(m.GetAssignment().GetServerId()))
+	message := fmt.Sprintf("moved from server %s to %s",
+		p.name(m.GetAssignment().GetMove().GetFromServerId()), p.name(m.GetAssignment().GetServerId()))
 	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-moved", message))
 }

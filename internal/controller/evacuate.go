@@ -43,7 +43,10 @@ func (s scheduler) ReserveCopy(v *argonv1.Volume, from string, to []string) bool
 	if p.evacuation.state != p.st {
 		p.evacuation = evacuation{state: p.st, traffic: p.copying(), held: map[string]bool{}}
 	}
-	limits := balance.Limits{PerServer: record.Parallel(p.st.Servers.Get(from).GetDrain()), PerLink: record.LinkMoves(p.st.Cluster.GetSettings())}
+	limits := balance.Limits{
+		PerServer: record.Parallel(p.st.Servers.Get(from).GetDrain()),
+		PerLink:   record.LinkMoves(p.st.Cluster.GetSettings()),
+	}
 	for _, id := range to {
 		if !p.evacuation.traffic.Allows(balance.Move{Volume: v, From: from, To: id}, limits) {
 			p.evacuation.held[from] = true

@@ -22,7 +22,9 @@ func (p *Planner) hold(m *argonv1.Machine, hold workload.Hold) {
 	if hold == workload.HoldPromised {
 		reason = join(reason, p.waitsForDisk(m))
 	}
-	if s := m.GetStatus(); s.GetReason() == reason && s.GetState() == argonv1.MachineState_MACHINE_STATE_PENDING && m.GetAssignment().GetMigration() == nil {
+	s := m.GetStatus()
+	if s.GetReason() == reason && s.GetState() == argonv1.MachineState_MACHINE_STATE_PENDING &&
+		m.GetAssignment().GetMigration() == nil {
 		return
 	}
 	next := proto.CloneOf(m)

@@ -92,7 +92,9 @@ func (p *Planner) removeImage(i *argonv1.Image) {
 	p.act(Action{
 		Why:    fmt.Sprintf("image %s removed", i.GetMeta().GetName()),
 		Delete: []proto.Message{i},
-		Events: []*argonv1.Event{record.ImageEvent(i, argonv1.Severity_SEVERITY_INFO, "image-removed", "removed; no longer used by any volume")},
+		Events: []*argonv1.Event{
+			record.ImageEvent(i, argonv1.Severity_SEVERITY_INFO, "image-removed", "removed; no longer used by any volume"),
+		},
 	})
 }
 

@@ -40,7 +40,10 @@ func (p *Planner) collectImage(i *argonv1.Image) bool {
 	p.ledger.DeleteImage(i)
 	p.act(Action{
 		Why: fmt.Sprintf("image %s: collect", name), Delete: []proto.Message{i},
-		Events: []*argonv1.Event{record.ImageEvent(i, argonv1.Severity_SEVERITY_INFO, "image-removed", "removed; imported automatically and no longer used")},
+		Events: []*argonv1.Event{
+			record.ImageEvent(i, argonv1.Severity_SEVERITY_INFO, "image-removed",
+				"removed; imported automatically and no longer used"),
+		},
 	})
 	return true
 }

@@ -64,7 +64,8 @@ func (p *Planner) job(app *argonv1.App, instances map[uint32]*argonv1.Machine) {
 	for _, m := range instances {
 		p.removeInstance(m)
 	}
-	if app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && app.GetRun() > 0 && app.GetRunEnded() == nil && ended == job.GetTasks() {
+	if app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && app.GetRun() > 0 && app.GetRunEnded() == nil &&
+		ended == job.GetTasks() {
 		p.endRun(app, failed)
 		return
 	}
@@ -104,7 +105,8 @@ func (p *Planner) maybeStartRun(app *argonv1.App, instances map[uint32]*argonv1.
 				why = "the start deadline was missed"
 			}
 			next.RunStarted = timestamppb.New(now)
-			p.putApp(app, next, argonv1.Severity_SEVERITY_WARNING, "app-run-skipped", fmt.Sprintf("skipped the run scheduled for %s: %s", due.Format("2006-01-02 15:04 MST"), why))
+			p.putApp(app, next, argonv1.Severity_SEVERITY_WARNING, "app-run-skipped",
+				fmt.Sprintf("skipped the run scheduled for %s: %s", due.Format("2006-01-02 15:04 MST"), why))
 			return true
 		}
 	}
@@ -136,7 +138,8 @@ func values(m map[uint32]*argonv1.Machine) []*argonv1.Machine {
 func (p *Planner) endRun(app *argonv1.App, failed uint32) {
 	next := proto.CloneOf(app)
 	next.RunEnded = timestamppb.New(p.now)
-	severity, reason, message := argonv1.Severity_SEVERITY_INFO, "app-done", fmt.Sprintf("run %d: all %d tasks completed", app.GetRun(), app.GetSpec().GetJob().GetTasks())
+	severity, reason, message := argonv1.Severity_SEVERITY_INFO, "app-done",
+		fmt.Sprintf("run %d: all %d tasks completed", app.GetRun(), app.GetSpec().GetJob().GetTasks())
 	if failed > 0 {
 		severity, reason = argonv1.Severity_SEVERITY_ERROR, "app-failed"
 		message = fmt.Sprintf("run %d: %d of %d tasks failed", app.GetRun(), failed, app.GetSpec().GetJob().GetTasks())
@@ -189,6 +192,8 @@ func (p *Planner) limitTask(app *argonv1.App, m *argonv1.Machine) {
 	}
 	next := proto.CloneOf(m)
 	next.Run.Desired, next.Run.ForceStop = argonv1.DesiredState_DESIRED_STATE_STOPPED, true
-	next.InstanceOf.Result = &argonv1.TaskResult{Code: -1, Description: fmt.Sprintf("exceeded the time limit of %v", limit), Time: timestamppb.New(p.now)}
+	next.InstanceOf.Result = &argonv1.TaskResult{
+		Code: -1, Description: fmt.Sprintf("exceeded the time limit of %v", limit), Time: timestamppb.New(p.now),
+	}
 	p.putMachine(m, next, next.GetInstanceOf().GetResult().GetDescription())
 }

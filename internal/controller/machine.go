@@ -128,7 +128,8 @@ func (p *Planner) place(m *argonv1.Machine) {
 			events = append(events, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-lost", prefix))
 		}
 	}
-	if on := m.GetInstanceOf().GetServerId(); on != "" && p.lost(on) { // the instance is bound to the lost server, and runs again when that server returns
+	if on := m.GetInstanceOf().GetServerId(); on != "" && p.lost(on) {
+		// the instance is bound to the lost server, and runs again when that server returns
 		if len(m.GetSpec().GetVolumeIds()) > 0 {
 			p.wait() // A hold depends on the leases of the servers that have replicas.
 		}

@@ -86,7 +86,8 @@ func (q *workQueue) next(st *catalog.State, changes catalog.Changes, now time.Ti
 	// state too, because a record that no longer refers to the changed record may have been waiting
 	// for it.
 	for r := range changes.Refs {
-		if was, is := q.last.Servers.Get(r.ID), st.Servers.Get(r.ID); r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
+		was, is := q.last.Servers.Get(r.ID), st.Servers.Get(r.ID)
+		if r.Kind == catalog.KindServer && was != is && catalog.OnlyLoad(was, is) {
 			continue // Only the load changed, and records that wait for capacity are replanned in every pass anyway.
 		}
 		if r.Kind == catalog.KindProject && proto.Equal(q.last.Projects.Get(r.ID).GetSpec(), st.Projects.Get(r.ID).GetSpec()) {

@@ -47,7 +47,8 @@ func (p *Planner) dropAbandoned(v *argonv1.Volume) []*argonv1.Event {
 	}
 	v.Removing = true
 	return []*argonv1.Event{record.VolumeEvent(v, argonv1.Severity_SEVERITY_WARNING, "import-abandoned",
-		fmt.Sprintf("removing the incomplete volume: the daemon on server %s exited during the import", p.name(v.GetTemporaryFor().GetServerId())))}
+		fmt.Sprintf("removing the incomplete volume: the daemon on server %s exited during the import",
+			p.name(v.GetTemporaryFor().GetServerId())))}
 }
 
 // claimed reports whether an operator has used a half-imported volume or enabled its deletion

@@ -48,7 +48,8 @@ func (p *Planner) volume(v *argonv1.Volume) {
 // server is lost, when it applies to nearly all of that server's volumes. Without it, half of the
 // planning time would go to copying and comparing their records.
 func (p *Planner) volumeSettled(v *argonv1.Volume) bool {
-	return !v.GetRemoving() && v.GetTemporaryFor() == nil && v.GetBackupJobId() == "" && len(v.GetSnapshots()) == 0 && p.driverOf(v).Settled(p.pass(), v) && !p.scrubDue(v)
+	return !v.GetRemoving() && v.GetTemporaryFor() == nil && v.GetBackupJobId() == "" && len(v.GetSnapshots()) == 0 &&
+		p.driverOf(v).Settled(p.pass(), v) && !p.scrubDue(v)
 }
 
 // status deletes a volume's status record once the volume is no longer attached. That record holds

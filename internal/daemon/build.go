@@ -139,7 +139,9 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 		ServerID: id, Whole: s.candidate().HoldsWhole,
 		Follow: func(ctx context.Context, at *argonv1.Server) (catalog.Stream, error) { return m.peers.Follow(ctx, at) },
 	})
-	m.observer = controller.NewObserver(m.view, time.Now).With(controller.Liveness{Held: s.member.Lease.Held, Late: s.member.LateServers, Probe: s.member.Probe})
+	m.observer = controller.NewObserver(m.view, time.Now).With(controller.Liveness{
+		Held: s.member.Lease.Held, Late: s.member.LateServers, Probe: s.member.Probe,
+	})
 	m.events = catalog.NewEventQueue(id, m.store.Events, s.Log)
 	m.closed = publish.NewClosed(func() string { return cmp.Or(m.view.State().Servers.Get(id).GetMeta().GetName(), id) }, m.events)
 	m.peers = peer.NewClients(func(id string) *argonv1.Server { return m.view.State().Servers.Get(id) }, s.member.ClientTLS, s.member.Paths)
@@ -153,14 +155,19 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if m.images, err = image.NewStore(image.Options{Dir: s.paths.images(), HTTP: &http.Client{Transport: downloads}, Free: host.AvailableSpace, Apps: m.appImages, Log: s.Log}); err != nil {
+	m.images, err = image.NewStore(image.Options{
+		Dir: s.paths.images(), HTTP: &http.Client{Transport: downloads}, Free: host.AvailableSpace, Apps: m.appImages,
+		Log: s.Log,
+	})
+	if err != nil {
 		return nil, err
 	}
 	m.disks, err = storage.OpenDisks(ctx, storage.DiskOptions{
 		Host: s.disks, ClusterID: clusterID, Server: own, LocalDir: localDir, ImagePath: m.images.Path, Log: s.Log,
 		Promises: &replica.PromiseOptions{
 			FS: layer.OS{}, Dir: filepath.Dir(s.paths.nbd("x")), Now: boottime.Now,
-			Limit: func() time.Duration { return record.Lease(m.view.State().Cluster.GetSettings()) }, // The view is loaded by the time a replica is sealed.
+			// The view is loaded by the time a replica is sealed.
+			Limit: func() time.Duration { return record.Lease(m.view.State().Cluster.GetSettings()) },
 		},
 	})
 	if err != nil {
@@ -172,14 +179,17 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	m.networks = agentnetwork.New(id, s.enrollment.Address(), s.paths.wireguardKey(), m.view, m.gate, s.nics, s.Log)
 	served := metrics.NewVolumes(m.view.State)
 	usage := s.newMeter(m, served)
-	m.history = &history.Recorder{ServerID: id, Path: s.paths.history(), State: m.view.State, Read: usage.Counters, Peer: m.peers.Metrics, Log: s.Log}
+	m.history = &history.Recorder{
+		ServerID: id, Path: s.paths.history(), State: m.view.State, Read: usage.Counters, Peer: m.peers.Metrics, Log: s.Log,
+	}
 	meeting := &mirror.Barrier{Timeout: groupSnapshotTimeout}
 	store := &mirror.Store{
 		ServerID: id, ClusterID: clusterID, Replicas: m.replicas,
 		Connect: func(ctx context.Context, serverID, protocol string) (net.Conn, error) {
 			return m.peers.DialReplica(ctx, serverID, protocol)
 		},
-		Catalog: storage.Records{Store: m.store}, View: storage.View{View: m.view}, Group: meeting, Note: storage.Notes(m.events, m.view), Log: s.Log,
+		Catalog: storage.Records{Store: m.store}, View: storage.View{View: m.view}, Group: meeting,
+		Note: storage.Notes(m.events, m.view), Log: s.Log,
 		Servers: func() int { return m.view.State().Servers.Len() }, // The view is loaded by the time a volume is attached.
 	}
 	files, err := s.openLocal(m)
@@ -190,7 +200,8 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	stores := volume.NewRegistry(store, files, m.rbd)
 	movable := &move.Attacher{Stores: stores, Catalog: store.Catalog, View: store.View, Note: store.Note}
 	restorable := &restore.Attacher{
-		Stores: movable, Catalog: storage.Records{Store: m.store}, View: store.View, Source: backups.RestoreSource{Env: s.Env}, Note: store.Note,
+		Stores: movable, Catalog: storage.Records{Store: m.store}, View: store.View,
+		Source: backups.RestoreSource{Env: s.Env}, Note: store.Note,
 	}
 	m.mirror = store
 	m.volumes = storage.NewVolumes(storage.Options{
@@ -212,10 +223,12 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	})
 	m.agent = agent.New(agent.Options{
 		ServerID: id, Store: m.store, View: m.view, Gate: m.gate,
-		Identity:    shutdown.Run{DaemonID: s.member.Lease.RunID, StartID: s.startID},
-		Volumes:     m.volumes,
-		Replicas:    storage.NewReplicas(stores, store, m.disks, s.paths.leftovers()),
-		Space:       storage.NewSpace(m.disks, stores, s.paths.images(), usage, func() []*argonv1.ShareUsage { return m.apps.ShareUsage() }),
+		Identity: shutdown.Run{DaemonID: s.member.Lease.RunID, StartID: s.startID},
+		Volumes:  m.volumes,
+		Replicas: storage.NewReplicas(stores, store, m.disks, s.paths.leftovers()),
+		Space: storage.NewSpace(m.disks, stores, s.paths.images(), usage, func() []*argonv1.ShareUsage {
+			return m.apps.ShareUsage()
+		}),
 		Images:      imagestore.Store{Images: m.images, Apps: m.appImages, Replicas: m.replicas, Peers: m.peers, Log: s.Log},
 		RBD:         m.rbd,
 		Ports:       m.guestPorts,
@@ -236,7 +249,8 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	m.disks.OnFound(m.agent.ReplicaFound)
 	m.appEtcd = func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, m.view) }
 	m.apps = app.NewServices(app.Options{
-		ServerID: id, ClusterID: clusterID, Address: s.enrollment.Address(), View: m.view, Peers: m.peers, Keys: m.secrets.Keys(), Etcd: m.appEtcd,
+		ServerID: id, ClusterID: clusterID, Address: s.enrollment.Address(), View: m.view, Peers: m.peers,
+		Keys: m.secrets.Keys(), Etcd: m.appEtcd,
 		PeerTLS: s.member.PeerTLS, Pending: s.member.Pending(), HasConfinedCertificate: s.member.Confined, Log: s.Log,
 	})
 	m.data = s.newDataPort(m, clusterID)
@@ -357,8 +371,9 @@ func (m *components) onLeaseRenewed(ctx context.Context, s *server) func(time.Du
 
 func (s *server) openLocal(m *components) (*local.Store, error) {
 	return local.Open(local.Options{
-		ServerID: s.member.ID(), FS: layer.OS{}, Dir: s.paths.local(), RunDir: filepath.Dir(s.paths.nbd("x")), ReserveBytes: host.ReservedBytes,
-		Catalog: storage.Records{Store: m.store}, View: storage.View{View: m.view}, Note: storage.Notes(m.events, m.view), Log: s.Log,
+		ServerID: s.member.ID(), FS: layer.OS{}, Dir: s.paths.local(), RunDir: filepath.Dir(s.paths.nbd("x")),
+		ReserveBytes: host.ReservedBytes,
+		Catalog:      storage.Records{Store: m.store}, View: storage.View{View: m.view}, Note: storage.Notes(m.events, m.view), Log: s.Log,
 	})
 }
 
@@ -396,7 +411,8 @@ func (s *server) newDataPort(m *components, clusterID string) *dataport.Port {
 		},
 	}
 	return dataport.New(dataport.Options{
-		TLS:  s.member.ServerTLS(tls.RequireAndVerifyClientCert, wire.Protocol, wire.PromiseProtocol, network.ALPN, transport.ALPN, bus.ALPN),
+		TLS: s.member.ServerTLS(tls.RequireAndVerifyClientCert, wire.Protocol, wire.PromiseProtocol, network.ALPN,
+			transport.ALPN, bus.ALPN),
 		View: m.view, Pending: s.member.Pending(), Handlers: serve, Log: s.Log,
 	})
 }
@@ -405,7 +421,9 @@ func (s *server) newDataPort(m *components, clusterID string) *dataport.Port {
 func (s *server) resourceEnv(m *components) *resource.Env {
 	return &resource.Env{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
-		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks, Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, SpoofedPackets: m.networks.SpoofedPackets, AddressInUse: vip.InUse, Secrets: m.secrets.Keys(),
+		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks,
+		Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, SpoofedPackets: m.networks.SpoofedPackets,
+		AddressInUse: vip.InUse, Secrets: m.secrets.Keys(),
 		Volumes:      backend.Volumes{Agent: m.agent, Mirror: m.mirror, RBD: m.rbd},
 		Consoles:     backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
 		History:      m.history,

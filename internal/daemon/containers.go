@@ -27,7 +27,8 @@ func newEngine(p paths, runner proc.Runner) (*container.Engine, error) {
 		return nil, err
 	}
 	return container.New(container.Options{
-		Runner: runner, Shim: shimPath, Setup: setupPath, Dir: func(id string) string { return p.guestDirs().Container(machine.MachineOf(id)) },
+		Runner: runner, Shim: shimPath, Setup: setupPath,
+		Dir: func(id string) string { return p.guestDirs().Container(machine.MachineOf(id)) },
 	}), nil
 }
 

@@ -98,7 +98,8 @@ var ErrRestart = errors.New("daemon is restarting")
 
 // IsFatal reports whether err would recur at every start until an operator resolves it.
 func IsFatal(err error) bool {
-	return errors.Is(err, identity.ErrRemoved) || errors.Is(err, pki.ErrSuperseded) || errors.Is(err, identity.ErrLayout) || errors.Is(err, catalog.ErrSchema)
+	return errors.Is(err, identity.ErrRemoved) || errors.Is(err, pki.ErrSuperseded) ||
+		errors.Is(err, identity.ErrLayout) || errors.Is(err, catalog.ErrSchema)
 }
 
 // Supervisor is the parent process that outlives the daemon.

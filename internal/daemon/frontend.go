@@ -13,7 +13,8 @@ import (
 // runFrontend serves the console IP, the console's certificates and ACME challenges.
 func (s *server) runFrontend(ctx context.Context, m *components) error {
 	address := frontend.Address{
-		ServerID: m.serverID, Port: uint16(s.APIPort), Store: m.store, View: m.view, Lease: m.gate.Remaining, Serve: s.serveAPIAlso, Log: s.Log,
+		ServerID: m.serverID, Port: uint16(s.APIPort), Store: m.store, View: m.view, Lease: m.gate.Remaining,
+		Serve: s.serveAPIAlso, Log: s.Log,
 	}
 	certificates := frontend.Certificates{ServerID: m.serverID, Vault: m.consoleVault(), Publish: s.consoleCertificates.Store, Log: s.Log}
 	challenges := frontend.Challenges{ServerID: m.serverID, Vault: m.consoleVault(), Log: s.Log}

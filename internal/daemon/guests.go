@@ -69,7 +69,8 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 	}
 	o.Log.Info("guest containment: " + o.Containment + "; " + o.Confinement)
 	if o.NoOutboundReason != "" {
-		o.Log.Warn("outbound network access is disabled for guests because the host's loopback addresses cannot be blocked: " + o.NoOutboundReason)
+		o.Log.Warn("outbound network access is disabled for guests because the host's loopback addresses cannot be blocked: " +
+			o.NoOutboundReason)
 	}
 	instances, machines := proc.Split(g, app.ProcessPrefix)
 	domains, machines := proc.Split(machines, xen.ProcessPrefix)

@@ -60,9 +60,12 @@ func (p paths) nbd(volumeID string) string {
 func (p paths) create() error {
 	longest := filepath.Join(p.machine("01ARZ3NDEKTSV4RRFFQ69G5FAV-999999"), "console.sock")
 	if n := len(longest); n > maxSocketPath {
-		return fmt.Errorf("directory path %s is too long for its sockets; use at most %d characters", p.runDir, len(p.runDir)-(n-maxSocketPath))
+		return fmt.Errorf("directory path %s is too long for its sockets; use at most %d characters",
+			p.runDir, len(p.runDir)-(n-maxSocketPath))
 	}
-	for _, d := range []string{p.dir, p.runDir, p.volumes(), p.spool(), p.leftovers(), filepath.Dir(p.machine("x")), filepath.Dir(p.nbd("x"))} {
+	for _, d := range []string{
+		p.dir, p.runDir, p.volumes(), p.spool(), p.leftovers(), filepath.Dir(p.machine("x")), filepath.Dir(p.nbd("x")),
+	} {
 		if err := os.MkdirAll(d, 0o700); err != nil {
 			return fmt.Errorf("create server directory: %w", err)
 		}

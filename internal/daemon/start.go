@@ -69,7 +69,8 @@ func checkFreeSpace(dir string, b *host.Ballast) error {
 	}
 	free, _, err := host.DiskSpace(dir)
 	if err == nil && free < minFreeBytes {
-		err = fmt.Errorf("file system of %s has %d MiB free but a server needs %d MiB; free up space: %w", dir, free>>20, minFreeBytes>>20, unix.ENOSPC)
+		err = fmt.Errorf("file system of %s has %d MiB free but a server needs %d MiB; free up space: %w",
+			dir, free>>20, minFreeBytes>>20, unix.ENOSPC)
 	}
 	return err
 }
@@ -147,7 +148,8 @@ func (o *Options) await(ctx context.Context, try func() error) error {
 // isTransient reports whether err may go away without reconfiguring the server: a previous daemon
 // is still exiting, a disk is full or read-only, or the clock has not been set yet.
 func isTransient(err error) bool {
-	return slices.ContainsFunc([]error{errInUse, certs.ErrClock, unix.ENOSPC, unix.EDQUOT, unix.EROFS}, func(one error) bool { return errors.Is(err, one) })
+	return slices.ContainsFunc([]error{errInUse, certs.ErrClock, unix.ENOSPC, unix.EDQUOT, unix.EROFS},
+		func(one error) bool { return errors.Is(err, one) })
 }
 
 // reportStatus sends a status line to the service manager.

@@ -44,7 +44,9 @@ func (r Resources) Measure() (capacity, used *argonv1.Resources, err error) {
 	if err := unix.Statfs(r.dir, &st); err != nil {
 		return nil, nil, fmt.Errorf("get file system size of %s: %w", r.dir, err)
 	}
-	capacity = &argonv1.Resources{Cpus: uint32(runtime.NumCPU()), MemoryBytes: total, DiskBytes: UsableBytes(&st), LargestFileBytes: r.largestFile}
+	capacity = &argonv1.Resources{
+		Cpus: uint32(runtime.NumCPU()), MemoryBytes: total, DiskBytes: UsableBytes(&st), LargestFileBytes: r.largestFile,
+	}
 	used = &argonv1.Resources{MemoryBytes: total - min(total, available), DiskBytes: (st.Blocks - st.Bfree) * uint64(st.Bsize)}
 	return capacity, used, nil
 }

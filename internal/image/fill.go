@@ -60,7 +60,8 @@ func (s *Store) QCOW2(ctx context.Context, size int64, fill func(*os.File) error
 		return nil, err
 	}
 	defer os.Remove(out.Name())
-	if err := s.convert(ctx, []string{"convert", "-p", "-f", "raw", "-O", "qcow2"}, inputFile(raw), outputFile(out), size, progress); err != nil {
+	if err := s.convert(ctx, []string{"convert", "-p", "-f", "raw", "-O", "qcow2"}, inputFile(raw), outputFile(out),
+		size, progress); err != nil {
 		_ = out.Close()
 		return nil, err
 	}

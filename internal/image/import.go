@@ -459,7 +459,8 @@ func (s *Store) checkCapacity(virtual int64) error {
 		return err
 	}
 	if uint64(virtual) > total {
-		return fmt.Errorf("%w: virtual disk size is %s, but the file system of %s holds only %s", ErrNoSpace, humanize.IBytes(uint64(virtual)), s.dir, humanize.IBytes(total))
+		return fmt.Errorf("%w: virtual disk size is %s, but the file system of %s holds only %s",
+			ErrNoSpace, humanize.IBytes(uint64(virtual)), s.dir, humanize.IBytes(total))
 	}
 	return nil
 }

@@ -220,19 +220,23 @@ func writeOVF(about Description, disks []Source, files []packedFile) string {
 	}
 	b.WriteString("  </References>\n  <DiskSection>\n    <Info>The disks</Info>\n")
 	for i, d := range disks {
-		fmt.Fprintf(&b, "    <Disk ovf:capacity=\"%d\" ovf:capacityAllocationUnits=\"byte\" ovf:diskId=\"vmdisk%d\" ovf:fileRef=\"file%d\" ovf:format=\"http://www.vmware.com/interfaces/specifications/vmdk.html#streamOptimized\"/>\n", d.Size, i+1, i+1)
+		fmt.Fprintf(&b, "    <Disk ovf:capacity=\"%d\" ovf:capacityAllocationUnits=\"byte\" ovf:diskId=\"vmdisk%d\" ovf:fileRef=\"file%d\" ovf:format=\"http://www.vmware.com/interfaces/specifications/vmdk.html#streamOptimized\"/>\n",
+			d.Size, i+1, i+1)
 	}
 	b.WriteString("  </DiskSection>\n  <NetworkSection>\n    <Info>The networks</Info>\n    <Network ovf:name=\"network\"/>\n  </NetworkSection>\n")
-	fmt.Fprintf(&b, "  <VirtualSystem ovf:id=\"%s\">\n    <Info>A machine</Info>\n    <Name>%s</Name>\n    <OperatingSystemSection ovf:id=\"101\"><Info>Linux or other</Info></OperatingSystemSection>\n    <VirtualHardwareSection>\n      <Info>What it has</Info>\n", name, name)
+	fmt.Fprintf(&b, "  <VirtualSystem ovf:id=\"%s\">\n    <Info>A machine</Info>\n    <Name>%s</Name>\n    <OperatingSystemSection ovf:id=\"101\"><Info>Linux or other</Info></OperatingSystemSection>\n    <VirtualHardwareSection>\n      <Info>What it has</Info>\n",
+		name, name)
 	fmt.Fprintf(&b, "      <System><vssd:ElementName>Virtual Hardware Family</vssd:ElementName><vssd:InstanceID>0</vssd:InstanceID><vssd:VirtualSystemIdentifier>%s</vssd:VirtualSystemIdentifier><vssd:VirtualSystemType>vmx-10</vssd:VirtualSystemType></System>\n", name)
 	// The schema requires an item's elements in alphabetical order.
 	item := func(id int, name, before, after string) {
-		fmt.Fprintf(&b, "      <Item>%s<rasd:ElementName>%s</rasd:ElementName><rasd:InstanceID>%d</rasd:InstanceID>%s</Item>\n", before, name, id, after)
+		fmt.Fprintf(&b, "      <Item>%s<rasd:ElementName>%s</rasd:ElementName><rasd:InstanceID>%d</rasd:InstanceID>%s</Item>\n",
+			before, name, id, after)
 	}
 	item(1, "processors", "<rasd:AllocationUnits>hertz * 10^6</rasd:AllocationUnits>",
 		fmt.Sprintf("<rasd:ResourceType>%d</rasd:ResourceType><rasd:VirtualQuantity>%d</rasd:VirtualQuantity>", ovfCPU, about.CPUs))
 	item(2, "memory", "<rasd:AllocationUnits>byte * 2^20</rasd:AllocationUnits>",
-		fmt.Sprintf("<rasd:ResourceType>%d</rasd:ResourceType><rasd:VirtualQuantity>%d</rasd:VirtualQuantity>", ovfMemory, about.MemoryBytes>>20))
+		fmt.Sprintf("<rasd:ResourceType>%d</rasd:ResourceType><rasd:VirtualQuantity>%d</rasd:VirtualQuantity>",
+			ovfMemory, about.MemoryBytes>>20))
 	kind, subtype, each := ovfController(about.Model)
 	for i := range disks {
 		if i%each == 0 {
@@ -240,15 +244,18 @@ func writeOVF(about Description, disks []Source, files []packedFile) string {
 				fmt.Sprintf("<rasd:ResourceSubType>%s</rasd:ResourceSubType><rasd:ResourceType>%d</rasd:ResourceType>", subtype, kind))
 		}
 		item(10+i, fmt.Sprintf("disk%d", i+1), fmt.Sprintf("<rasd:AddressOnParent>%d</rasd:AddressOnParent>", i%each),
-			fmt.Sprintf("<rasd:HostResource>ovf:/disk/vmdisk%d</rasd:HostResource><rasd:Parent>%d</rasd:Parent><rasd:ResourceType>%d</rasd:ResourceType>", i+1, 3+i/each, ovfDrive))
+			fmt.Sprintf("<rasd:HostResource>ovf:/disk/vmdisk%d</rasd:HostResource><rasd:Parent>%d</rasd:Parent><rasd:ResourceType>%d</rasd:ResourceType>",
+				i+1, 3+i/each, ovfDrive))
 	}
 	for i, mac := range about.MACs {
 		address := ""
 		if mac != "" {
 			address = "<rasd:Address>" + mac + "</rasd:Address>"
 		}
-		item(40+i, fmt.Sprintf("network%d", i+1), address+"<rasd:AutomaticAllocation>true</rasd:AutomaticAllocation><rasd:Connection>network</rasd:Connection>",
-			fmt.Sprintf("<rasd:ResourceSubType>%s</rasd:ResourceSubType><rasd:ResourceType>%d</rasd:ResourceType>", ovfNIC(about.Model), ovfEthernet))
+		item(40+i, fmt.Sprintf("network%d", i+1),
+			address+"<rasd:AutomaticAllocation>true</rasd:AutomaticAllocation><rasd:Connection>network</rasd:Connection>",
+			fmt.Sprintf("<rasd:ResourceSubType>%s</rasd:ResourceSubType><rasd:ResourceType>%d</rasd:ResourceType>",
+				ovfNIC(about.Model), ovfEthernet))
 	}
 	if about.Firmware == "uefi" {
 		b.WriteString("      <vmw:Config ovf:required=\"false\" vmw:key=\"firmware\" vmw:value=\"efi\"/>\n")

@@ -27,7 +27,8 @@ func (g *Received) input(d disk) operand {
 			size = wholeSectors(size)
 		}
 		path, err := box.Input(g.file.Name())
-		return fmt.Sprintf("driver=%s,file.driver=raw,file.offset=%d,file.size=%d,file.file.driver=file,file.file.filename=%s", d.format, d.off, size, path), err
+		return fmt.Sprintf("driver=%s,file.driver=raw,file.offset=%d,file.size=%d,file.file.driver=file,file.file.filename=%s",
+			d.format, d.off, size, path), err
 	}
 }
 

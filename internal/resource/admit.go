@@ -75,7 +75,8 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 	}
 	if !admin {
 		if n := tenancy.PublishedPorts(next); n > tenancy.MaxPublishedPorts && n > tenancy.PublishedPorts(st) {
-			return Errorf(ReasonTooMany, "project %s: only a cluster admin may publish more than %d ports", project.GetMeta().GetName(), tenancy.MaxPublishedPorts)
+			return Errorf(ReasonTooMany, "project %s: only a cluster admin may publish more than %d ports",
+				project.GetMeta().GetName(), tenancy.MaxPublishedPorts)
 		}
 		if size := tenancy.DefinitionBytes(next); size > tenancy.MaxDefinitionBytes && size > tenancy.DefinitionBytes(st) {
 			return Errorf(ReasonTooMany, "project %s: the definitions of its objects would take %s (limit %s)",
@@ -136,7 +137,8 @@ func quotaError(project *argonv1.Project, err error) error {
 		return nil
 	}
 	name := project.GetMeta().GetName()
-	return Errorf(ReasonQuotaExceeded, "%s: %w", Object{catalog.KindProject, name}, err).Suggest(Remedy(ActionShow, catalog.KindProject, name))
+	return Errorf(ReasonQuotaExceeded, "%s: %w", Object{catalog.KindProject, name}, err).
+		Suggest(Remedy(ActionShow, catalog.KindProject, name))
 }
 
 // CheckStorageQuota returns an error if the selected project cannot store size more bytes. It lets
@@ -196,7 +198,8 @@ func admitDevices(st *catalog.State, txn *catalog.Txn, project *argonv1.Project,
 		pool := placement.DevicePool(st, name)
 		switch {
 		case !admin && !slices.Contains(pool.GetSpec().GetProjects(), project.GetMeta().GetName()):
-			return Errorf(ReasonNotAllowed, "a cluster admin has not granted device pool %.64q to project %s", name, project.GetMeta().GetName())
+			return Errorf(ReasonNotAllowed, "a cluster admin has not granted device pool %.64q to project %s",
+				name, project.GetMeta().GetName())
 		case pool == nil:
 			return NotFound(catalog.KindDevicePool, name)
 		}

@@ -48,7 +48,8 @@ func QuorumError(ctx context.Context, err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) && !catalog.Unavailable(err) {
 		return err
 	}
-	return Errorf(ReasonNoQuorum, "the cluster has no quorum, so nothing can be read or changed; start the servers that are down, or repair the network between them").
+	return Errorf(ReasonNoQuorum,
+		"the cluster has no quorum, so nothing can be read or changed; start the servers that are down, or repair the network between them").
 		Suggest(Remedy(ActionShow, "cluster", ""), Remedy(ActionRecover, "cluster", ""))
 }
 

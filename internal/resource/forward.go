@@ -108,7 +108,9 @@ func ProxyStream[Req, Res any](
 func (env *Env) GuestError(m *argonv1.Machine, what string, err error) error {
 	name := m.GetMeta().GetName()
 	if errors.Is(err, fs.ErrNotExist) {
-		return Errorf(ReasonNotRunning, "%s is not running on server %s yet: %s", Object{"machine", name}, ServerName(env.View.State(), m.GetAssignment().GetServerId()), m.GetStatus().GetReason())
+		return Errorf(ReasonNotRunning, "%s is not running on server %s yet: %s",
+			Object{"machine", name}, ServerName(env.View.State(), m.GetAssignment().GetServerId()),
+			m.GetStatus().GetReason())
 	}
 	return fmt.Errorf("%s of %s %s: %w", what, record.Noun(m), name, err)
 }

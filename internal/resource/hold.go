@@ -18,8 +18,9 @@ func CheckFenced(st *catalog.State, m *argonv1.Machine, action string) error {
 		return mayRunError(st, hold.ServerID(m), action, hold.Explain(st, m))
 	}
 	if id := workload.PromisedServer(st, m); id != "" {
-		return mayRunError(st, id, action, fmt.Sprintf("server %s is lost and may still be running %s %s: try again when it has failed over or stopped",
-			ServerName(st, id), record.Noun(m), m.GetMeta().GetName()))
+		return mayRunError(st, id, action,
+			fmt.Sprintf("server %s is lost and may still be running %s %s: try again when it has failed over or stopped",
+				ServerName(st, id), record.Noun(m), m.GetMeta().GetName()))
 	}
 	return nil
 }

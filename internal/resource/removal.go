@@ -51,5 +51,6 @@ func CheckLosses(subject Object, req removalRequest, losses []string) error {
 		named = append(losses[:lossesInMessage:lossesInMessage], fmt.Sprintf("%d more", more))
 	}
 	return NewError(&argonv1.ErrorDetail{Reason: ReasonWouldLoseData, Kind: subject.Kind, Name: subject.Name, Losses: losses},
-		fmt.Errorf("removing %s would also destroy %s, and the request does not confirm that data loss", subject, english.WordSeries(named, "and")))
+		fmt.Errorf("removing %s would also destroy %s, and the request does not confirm that data loss",
+			subject, english.WordSeries(named, "and")))
 }

@@ -38,11 +38,14 @@ func CheckRevision(kind string, meta *argonv1.Meta, req RecordRequest) error {
 	case read == 0:
 		return nil
 	case read < meta.GetCreatedRevision():
-		return Errorf(ReasonConflict, "%s was removed and recreated since revision %d: reload it and try again", Object{kind, meta.GetName()}, read)
+		return Errorf(ReasonConflict, "%s was removed and recreated since revision %d: reload it and try again",
+			Object{kind, meta.GetName()}, read)
 	case last == nil || read > last.GetFromRevision():
 		return nil
 	}
-	return NewError(&argonv1.ErrorDetail{Reason: ReasonConflict, Kind: kind, Name: meta.GetName(), ChangedBy: last.GetBy(), Changed: last.GetTime()},
+	return NewError(&argonv1.ErrorDetail{
+		Reason: ReasonConflict, Kind: kind, Name: meta.GetName(), ChangedBy: last.GetBy(), Changed: last.GetTime(),
+	},
 		fmt.Errorf("%s %s was changed since revision %d, last by %s at %s: reload it and try again",
 			kind, meta.GetName(), read, last.GetBy(), last.GetTime().AsTime().UTC().Format(time.RFC3339)))
 }

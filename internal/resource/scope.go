@@ -102,7 +102,8 @@ func (s Scope) Has(ref ObjectRef) bool {
 }
 
 func (s Scope) ErrNotAssigned(ref ObjectRef) error {
-	return Errorf(ReasonNotAllowed, "%s %.130q is not assigned to server %s, which never votes and can access only its own objects: run the command on %s",
+	return Errorf(ReasonNotAllowed,
+		"%s %.130q is not assigned to server %s, which never votes and can access only its own objects: run the command on %s",
 		ref.Kind, ref.Key, ServerName(s.State, s.ConfinedTo), VoterNames(s.State))
 }
 
@@ -126,8 +127,12 @@ func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
 	if s.Tenant {
 		s.RedactServers(res.GetServers()...)
 		replace(res, &argonv1.StatusResponse{
-			State: res.GetState(), Detail: res.GetDetail(), Version: res.GetVersion(), Servers: res.GetServers(), Server: tenantServer(res.GetServer()),
-			Cluster: &argonv1.Cluster{Id: res.GetCluster().GetId(), Name: res.GetCluster().GetName(), CaCertificatePem: res.GetCluster().GetCaCertificatePem()},
+			State: res.GetState(), Detail: res.GetDetail(), Version: res.GetVersion(), Servers: res.GetServers(),
+			Server: tenantServer(res.GetServer()),
+			Cluster: &argonv1.Cluster{
+				Id: res.GetCluster().GetId(), Name: res.GetCluster().GetName(),
+				CaCertificatePem: res.GetCluster().GetCaCertificatePem(),
+			},
 		})
 		for project := range s.rights.Projects {
 			countProject(res, s.State.In(project))
@@ -145,7 +150,8 @@ func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
 		res.Survivability.Detail = "limited by the replicas of a volume or an image"
 	}
 	if n := len(res.GetWarnings()); n > 0 {
-		hidden := record.Hint(english.Plural(n, "warning is", "warnings are")+" hidden on a server that never votes", Remedy(ActionAskVoter, "server", VoterNames(s.State)))
+		hidden := record.Hint(english.Plural(n, "warning is", "warnings are")+" hidden on a server that never votes",
+			Remedy(ActionAskVoter, "server", VoterNames(s.State)))
 		res.Warnings, res.Hints = []string{hidden.GetText()}, Actionable(hidden)
 	}
 }
@@ -169,7 +175,8 @@ func (s Scope) RedactStores(stores ...*argonv1.StoreView) {
 func tenantServer(s *argonv1.Server) *argonv1.Server {
 	return &argonv1.Server{
 		Meta:    &argonv1.Meta{Id: s.GetMeta().GetId(), Name: s.GetMeta().GetName(), Labels: s.GetMeta().GetLabels()},
-		Address: s.GetAddress(), ApiPort: s.GetApiPort(), Zone: s.GetZone(), Witness: s.GetWitness(), Roles: s.GetRoles(), VoterRole: s.GetVoterRole(),
+		Address: s.GetAddress(), ApiPort: s.GetApiPort(), Zone: s.GetZone(), Witness: s.GetWitness(),
+		Roles: s.GetRoles(), VoterRole: s.GetVoterRole(),
 		Architecture: s.GetArchitecture(), Acceleration: s.GetAcceleration(), Capabilities: s.GetCapabilities(), Version: s.GetVersion(),
 	}
 }
@@ -185,7 +192,9 @@ func countProject(res *argonv1.StatusResponse, st *catalog.State) {
 	CountWorkloads(res, st, st.Machines.InProject())
 	for v := range st.Volumes.InProject() {
 		res.VolumesTotal++
-		if health, _ := driver.For(v).Health(st, v); health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED || health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {
+		health, _ := driver.For(v).Health(st, v)
+		if health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED ||
+			health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {
 			res.VolumesDegraded++
 		}
 	}

@@ -60,7 +60,10 @@ type API struct {
 
 // New returns the API of a server.
 func New(local Local, log *slog.Logger) *API {
-	return &API{local: local, log: log, freezer: volumes.NewFreezer(), hasher: authn.NewHasher(), compose: compose.NewUploads(), recorder: tasks.NewRecorder(permissionOf)}
+	return &API{
+		local: local, log: log, freezer: volumes.NewFreezer(), hasher: authn.NewHasher(), compose: compose.NewUploads(),
+		recorder: tasks.NewRecorder(permissionOf),
+	}
 }
 
 // Handler returns the API's HTTP handler, which must be wrapped with [ForSocket] or [ForTLS].

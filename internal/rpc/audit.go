@@ -76,7 +76,8 @@ func (c auditedCall) opening() auditedCall {
 // audited reports whether the permitted calls of a procedure are recorded. Denials always are.
 func audited(procedure string) bool {
 	verb := permissionOf(procedure).GetVerb()
-	return verb != argonv1.Verb_VERB_READ && verb != argonv1.Verb_VERB_READ_LOGS && procedure != argonv1connect.TaskServiceWriteUploadProcedure
+	return verb != argonv1.Verb_VERB_READ && verb != argonv1.Verb_VERB_READ_LOGS &&
+		procedure != argonv1connect.TaskServiceWriteUploadProcedure
 }
 
 // result classifies the outcome of a call.
@@ -232,7 +233,8 @@ func (a *API) audit(ctx context.Context, c auditedCall) {
 	// A compromised confined server could make enough calls to evict the older entries.
 	store := !record.Confined(st.Servers.Get(e.GetServerId())) && a.limiter.Take(env.Now(), auditBuckets(ctx, st, e.GetAudit())...) == 0
 	recorded := store && env.Store.Audit.Append(ctx, e) == nil
-	a.log.Info("audit", "call", e.GetReason(), "project", e.GetProject(), "name", e.GetSubjectName(), "by", c.actor(st, resource.CallerFrom(ctx), e.GetServerId()),
+	a.log.Info("audit", "call", e.GetReason(), "project", e.GetProject(), "name", e.GetSubjectName(),
+		"by", c.actor(st, resource.CallerFrom(ctx), e.GetServerId()),
 		"from", e.GetAudit().GetSourceAddress(), "result", record.FormatEnum(e.GetAudit().GetResult()), "recorded", recorded)
 }
 

@@ -91,7 +91,10 @@ func (a *API) authenticated(h http.Handler) http.Handler {
 func (a *API) identifyBearer(ctx context.Context, address, token string) (c resource.Caller, err error) {
 	err = a.confirmDenial(ctx, func(env *resource.Env, st *catalog.State) error {
 		credential := authn.FindCredential(st, token)
-		c = resource.Caller{Kind: resource.Bearer, ID: credential.GetMeta().GetId(), Expires: credential.GetExpires().AsTime(), Address: address}
+		c = resource.Caller{
+			Kind: resource.Bearer, ID: credential.GetMeta().GetId(), Expires: credential.GetExpires().AsTime(),
+			Address: address,
+		}
 		return checkCredential(st, c, env.Now())
 	})
 	return c, err

@@ -40,7 +40,10 @@ func bearerToken(r *http.Request) string {
 }
 
 func setSessionCookie(header http.Header, value string, expires time.Time) {
-	cookie := http.Cookie{Name: sessionCookie, Value: value, Path: "/", Expires: expires, Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode}
+	cookie := http.Cookie{
+		Name: sessionCookie, Value: value, Path: "/", Expires: expires, Secure: true, HttpOnly: true,
+		SameSite: http.SameSiteStrictMode,
+	}
 	header.Add("Set-Cookie", cookie.String())
 }
 

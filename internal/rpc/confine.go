@@ -32,11 +32,14 @@ func checkServer(st *catalog.State, c resource.Caller, perm *argonv1.Permission)
 	if !record.Confined(s) || perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE && perm.GetResource() != "session" {
 		return nil
 	}
-	allowed := perm.GetConfined() == argonv1.ConfinedAccess_CONFINED_ACCESS_FILTERED || perm.GetConfined() == argonv1.ConfinedAccess_CONFINED_ACCESS_ASSIGNED
+	allowed := perm.GetConfined() == argonv1.ConfinedAccess_CONFINED_ACCESS_FILTERED ||
+		perm.GetConfined() == argonv1.ConfinedAccess_CONFINED_ACCESS_ASSIGNED
 	if allowed && (c.By == nil || perm.GetVerb() == argonv1.Verb_VERB_READ) {
 		return nil
 	}
-	return resource.Errorf(resource.ReasonNotAllowed, "server %s never votes, so it can only show its own machines and volumes: run the command on %s", s.GetMeta().GetName(), resource.VoterNames(st))
+	return resource.Errorf(resource.ReasonNotAllowed,
+		"server %s never votes, so it can only show its own machines and volumes: run the command on %s",
+		s.GetMeta().GetName(), resource.VoterNames(st))
 }
 
 func errRemovedServer(id string) error {

@@ -106,7 +106,10 @@ func (a *API) refuseCall(w http.ResponseWriter, r *http.Request, err error) {
 }
 
 // forward proxies a call to a voter on behalf of the caller.
-func (a *API) forward(w http.ResponseWriter, r *http.Request, env *resource.Env, c resource.Caller, failed func(http.ResponseWriter, *http.Request, error)) {
+func (a *API) forward(
+	w http.ResponseWriter, r *http.Request, env *resource.Env, c resource.Caller,
+	failed func(http.ResponseWriter, *http.Request, error),
+) {
 	who, err := json.Marshal(c)
 	if err != nil {
 		failed(w, r, err)
@@ -195,7 +198,9 @@ func (a *API) clusterStatus(ctx context.Context) (*argonv1.StatusResponse, error
 		call.RequestHeader().Set(callerHeader, string(who))
 		bounded, cancel := context.WithTimeout(ctx, voterStatusTimeout)
 		defer cancel()
-		voter := argonv1connect.NewClusterServiceClient(&http.Client{Transport: anyVoter{env.View, a.local.Peers()}}, "https://voter") // anyVoter replaces the host
+		// anyVoter replaces the host
+		voter := argonv1connect.NewClusterServiceClient(&http.Client{Transport: anyVoter{env.View, a.local.Peers()}},
+			"https://voter")
 		if res, err := voter.Status(bounded, &argonv1.StatusRequest{}); err == nil {
 			return res, nil
 		}

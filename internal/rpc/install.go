@@ -46,7 +46,8 @@ func (a *API) installScript(w http.ResponseWriter, r *http.Request) {
 	token := r.PathValue("token")
 	err = installTemplate.Execute(w, map[string]string{
 		"Cluster": env.View.State().Cluster.GetName(), "Address": address, "Token": token, "Machine": install.Architectures[runtime.GOARCH],
-		"Fetch": fmt.Sprintf("curl -fsSk --pinnedpubkey 'sha256//%s' 'https://%s%s%s/argon'", env.Members.KeyPin(), address, clusters.InstallPath, token),
+		"Fetch": fmt.Sprintf("curl -fsSk --pinnedpubkey 'sha256//%s' 'https://%s%s%s/argon'",
+			env.Members.KeyPin(), address, clusters.InstallPath, token),
 	})
 	if err != nil {
 		a.log.Debug("failed to send install script", "err", err)

@@ -36,7 +36,8 @@ func (a *API) profiles() http.Handler {
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c := resource.CallerFrom(r.Context()); c.Kind != resource.Admin || c.By != nil {
-			a.writeHTTPError(w, r, resource.Errorf(resource.ReasonNotAllowed, "pprof profiles are read only through the server's own unix socket"))
+			a.writeHTTPError(w, r, resource.Errorf(resource.ReasonNotAllowed,
+				"pprof profiles are read only through the server's own unix socket"))
 			return
 		}
 		mux.ServeHTTP(w, r)

@@ -123,11 +123,15 @@ func (r remoteMachines) Display(ctx context.Context) (resource.PeerStream[argonv
 	return forwardBidiStream(ctx, r.self, r.client.Display)
 }
 
-func (r remoteMachines) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest) (resource.PeerResponses[argonv1.ScreenshotResponse], error) {
+func (r remoteMachines) Screenshot(
+	ctx context.Context, req *argonv1.ScreenshotRequest,
+) (resource.PeerResponses[argonv1.ScreenshotResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.Screenshot)
 }
 
-func (r remoteMachines) QuiesceMachine(ctx context.Context, req *argonv1.QuiesceMachineRequest) (resource.PeerResponses[argonv1.QuiesceMachineResponse], error) {
+func (r remoteMachines) QuiesceMachine(
+	ctx context.Context, req *argonv1.QuiesceMachineRequest,
+) (resource.PeerResponses[argonv1.QuiesceMachineResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.QuiesceMachine)
 }
 
@@ -149,7 +153,9 @@ func (r remoteApps) ExecInApp(ctx context.Context) (resource.PeerStream[argonv1.
 	return forwardBidiStream(ctx, r.self, r.client.ExecInApp)
 }
 
-func (r remoteApps) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest) (resource.PeerResponses[argonv1.ReadAppLogResponse], error) {
+func (r remoteApps) ReadAppLog(
+	ctx context.Context, req *argonv1.ReadAppLogRequest,
+) (resource.PeerResponses[argonv1.ReadAppLogResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.ReadAppLog)
 }
 
@@ -159,7 +165,9 @@ type remoteVolumes struct {
 	client argonv1connect.VolumeServiceClient
 }
 
-func (r remoteVolumes) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequest) (resource.PeerResponses[argonv1.ExportVolumeResponse], error) {
+func (r remoteVolumes) ExportVolume(
+	ctx context.Context, req *argonv1.ExportVolumeRequest,
+) (resource.PeerResponses[argonv1.ExportVolumeResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.ExportVolume)
 }
 
@@ -173,7 +181,9 @@ func (r remoteServers) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest)
 	return forwardServerStream(ctx, r.self, req, r.client.ReadLog)
 }
 
-func (r remoteServers) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest) (resource.PeerResponses[argonv1.DiagnoseResponse], error) {
+func (r remoteServers) Diagnose(
+	ctx context.Context, req *argonv1.DiagnoseRequest,
+) (resource.PeerResponses[argonv1.DiagnoseResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.Diagnose)
 }
 
@@ -205,7 +215,9 @@ type remoteImages struct {
 	client argonv1connect.ImageServiceClient
 }
 
-func (r remoteImages) FetchImage(ctx context.Context, req *argonv1.FetchImageRequest) (resource.PeerResponses[argonv1.FetchImageResponse], error) {
+func (r remoteImages) FetchImage(
+	ctx context.Context, req *argonv1.FetchImageRequest,
+) (resource.PeerResponses[argonv1.FetchImageResponse], error) {
 	return forwardServerStream(ctx, r.self, req, r.client.FetchImage)
 }
 
@@ -235,7 +247,9 @@ func forwardUnary[Req, Res any](ctx context.Context, self string, m *Req, call f
 	return res, nil
 }
 
-func forwardServerStream[Req, Res any](ctx context.Context, self string, m *Req, call func(context.Context, *Req) (*connect.ServerStreamForClient[Res], error)) (resource.PeerResponses[Res], error) {
+func forwardServerStream[Req, Res any](
+	ctx context.Context, self string, m *Req, call func(context.Context, *Req) (*connect.ServerStreamForClient[Res], error),
+) (resource.PeerResponses[Res], error) {
 	stream, err := call(forwarding(ctx, self), m)
 	if err != nil {
 		return nil, fromConnect(err)

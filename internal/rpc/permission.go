@@ -46,7 +46,8 @@ func permissionOf(procedure string) *argonv1.Permission {
 		return nil
 	}
 	perm, _ := proto.GetExtension(method.Options(), argonv1.E_Permission).(*argonv1.Permission)
-	if perm.GetResource() == "" || perm.GetVerb() == argonv1.Verb_VERB_UNSPECIFIED || perm.GetAudience() == argonv1.Audience_AUDIENCE_UNSPECIFIED {
+	if perm.GetResource() == "" || perm.GetVerb() == argonv1.Verb_VERB_UNSPECIFIED ||
+		perm.GetAudience() == argonv1.Audience_AUDIENCE_UNSPECIFIED {
 		return nil
 	}
 	return perm
@@ -109,7 +110,8 @@ func (a *API) authorize(ctx context.Context, procedure string) error {
 	}
 	return a.confirmDenial(ctx, func(env *resource.Env, st *catalog.State) error {
 		if c.Server() != nil {
-			if err := checkServer(st, c, perm); err != nil || c.Kind == resource.Server || perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE {
+			if err := checkServer(st, c, perm); err != nil || c.Kind == resource.Server ||
+				perm.GetAudience() == argonv1.Audience_AUDIENCE_ANYONE {
 				return err
 			}
 		}
@@ -144,7 +146,8 @@ func checkAudience(c resource.Caller, perm *argonv1.Permission) error {
 	case audience == argonv1.Audience_AUDIENCE_ANYONE:
 		return nil
 	case audience == argonv1.Audience_AUDIENCE_ADMIN_SOCKET && (c.Kind != resource.Admin || c.By != nil):
-		return resource.Errorf(resource.ReasonNotAllowed, "this call is accepted only on the server's own unix socket: run the command on that server")
+		return resource.Errorf(resource.ReasonNotAllowed,
+			"this call is accepted only on the server's own unix socket: run the command on that server")
 	case c.Kind == resource.Anonymous || c.Kind > resource.Bearer:
 		return errNoCertificate()
 	case audience == argonv1.Audience_AUDIENCE_SERVERS && (c.Kind != resource.Server || c.By != nil):
@@ -176,14 +179,16 @@ func checkCredential(st *catalog.State, c resource.Caller, now time.Time) error 
 	active := authz.Active(st, resource.UserOf(st, c))
 	switch c.Kind {
 	case resource.Bearer:
-		if r := st.Credentials.Get(c.ID); !active || authn.Expired(r, now) || r.GetType() == argonv1.CredentialType_CREDENTIAL_TYPE_LOGIN_LINK {
+		if r := st.Credentials.Get(c.ID); !active || authn.Expired(r, now) ||
+			r.GetType() == argonv1.CredentialType_CREDENTIAL_TYPE_LOGIN_LINK {
 			return resource.Errorf(resource.ReasonBadCredential, "the session or API token has expired or was revoked").
 				Suggest(resource.Remedy(resource.ActionLogIn, "session", ""))
 		}
 	case resource.Client, resource.Monitor:
 		// Only the record says whose certificate this is, so a certificate without one is refused.
 		if r := st.Clients.Get(c.Serial); r == nil || r.GetRevoked() != nil {
-			return resource.Errorf(resource.ReasonNotAllowed, "the certificate of client %s was revoked", c.ID).Suggest(resource.Remedy(resource.ActionCreate, "client", ""))
+			return resource.Errorf(resource.ReasonNotAllowed, "the certificate of client %s was revoked", c.ID).
+				Suggest(resource.Remedy(resource.ActionCreate, "client", ""))
 		} else if r.GetUserId() != "" && !active {
 			return resource.Errorf(resource.ReasonNotAllowed, "user %s is disabled", r.GetUser())
 		}
@@ -203,7 +208,8 @@ func checkRole(ctx context.Context, st *catalog.State, perm *argonv1.Permission)
 	case rights.Highest() == authz.None:
 		return resource.Errorf(resource.ReasonNotAllowed, "%s has no role yet: ask an admin to grant one", who)
 	case perm.GetScope() == argonv1.AccessScope_ACCESS_SCOPE_PROJECT:
-		return resource.Errorf(resource.ReasonNotAllowed, "%s needs the %s role in project %s", who, role, record.ProjectName(st.Project())).
+		return resource.Errorf(resource.ReasonNotAllowed, "%s needs the %s role in project %s",
+			who, role, record.ProjectName(st.Project())).
 			Suggest(resource.Remedy(resource.ActionList, catalog.KindProject, ""))
 	case perm.GetScope() == argonv1.AccessScope_ACCESS_SCOPE_ANY_PROJECT:
 		return resource.Errorf(resource.ReasonNotAllowed, "%s needs the %s role", who, role)

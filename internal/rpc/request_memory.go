@@ -38,7 +38,8 @@ func callCost(request proto.Message) int {
 // Cluster admins have no limit. Servers and anonymous callers have limits of their own.
 func (a *API) reserveMemory(ctx context.Context, c auditedCall) (cost int, err error) {
 	env := a.local.Env()
-	if env == nil || c.user == "" || resource.CallerFrom(ctx).Kind == resource.Server || resource.IsClusterAdmin(ctx, env.CachedState(ctx)) {
+	if env == nil || c.user == "" || resource.CallerFrom(ctx).Kind == resource.Server ||
+		resource.IsClusterAdmin(ctx, env.CachedState(ctx)) {
 		return 0, nil
 	}
 	cost = callCost(c.request.(proto.Message))

@@ -73,7 +73,8 @@ func revocable(ctx context.Context, env *resource.Env, path string) func(*catalo
 		}
 		before, rights := had, resource.RightsOf(ctx, st)
 		had = rights
-		return !user || checkCredential(st, c, env.Now()) == nil && rights.Permits(perm, resource.ProjectFrom(ctx)) && filterHolds(path, perm, before, rights)
+		return !user || checkCredential(st, c, env.Now()) == nil && rights.Permits(perm, resource.ProjectFrom(ctx)) &&
+			filterHolds(path, perm, before, rights)
 	}
 }
 
@@ -108,7 +109,8 @@ func untilRevoked(ctx context.Context, env *resource.Env, authorized func(*catal
 		expired = time.After(c.Expires.Sub(env.Now()))
 	}
 	for {
-		changed := env.View.ChangedAmong(catalog.KindClient, catalog.KindServer, catalog.KindCredential, catalog.KindUser, catalog.KindGroup, catalog.KindCluster)
+		changed := env.View.ChangedAmong(catalog.KindClient, catalog.KindServer, catalog.KindCredential,
+			catalog.KindUser, catalog.KindGroup, catalog.KindCluster)
 		is := authorized(env.View.State())
 		if was && !is {
 			return true

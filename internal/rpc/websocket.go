@@ -45,7 +45,10 @@ func serveWebSocket(w http.ResponseWriter, r *http.Request, api http.Handler) {
 	call := r.Clone(ctx)
 	call.Method, call.URL, call.Body, call.ContentLength = http.MethodPost, &url.URL{Path: procedure}, io.NopCloser(tunnel), -1
 	call.ProtoMajor, call.ProtoMinor = 2, 0 // Connect requires HTTP/2 for full duplex.
-	call.Header = http.Header{"Content-Type": {"application/connect+proto"}, "Cookie": r.Header["Cookie"], "Authorization": r.Header["Authorization"]}
+	call.Header = http.Header{
+		"Content-Type": {"application/connect+proto"}, "Cookie": r.Header["Cookie"],
+		"Authorization": r.Header["Authorization"],
+	}
 	call.Header.Set(client.ProjectHeader, r.URL.Query().Get("project"))
 	for protocol := range strings.SplitSeq(r.Header.Get("Sec-WebSocket-Protocol"), ",") {
 		if half, ok := strings.CutPrefix(strings.TrimSpace(protocol), sessionProtocol); ok {

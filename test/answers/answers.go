@@ -92,7 +92,8 @@ func (w *Watch) probe(ended <-chan struct{}) {
 		w.mu.Unlock()
 		for _, ip := range w.ips {
 			// The sender IP address is zero, so no host caches it.
-			frame := slices.Concat(broadcast, w.own, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, request}, probeMAC(asked), make([]byte, 4), make([]byte, 6), ip.AsSlice())
+			frame := slices.Concat(broadcast, w.own, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, request}, probeMAC(asked),
+				make([]byte, 4), make([]byte, 6), ip.AsSlice())
 			if _, err := w.conn.WriteTo(frame, &packet.Addr{HardwareAddr: broadcast}); err != nil {
 				w.t.Errorf("send ARP request for %s: %v", ip, err)
 				return

@@ -18,7 +18,10 @@ type BackupTarget struct{ Dir, KeyFile string }
 func (c *Cluster) NewBackupTarget(flags ...string) BackupTarget {
 	c.T.Helper()
 	t := BackupTarget{c.T.TempDir(), filepath.Join(c.T.TempDir(), "key")}
-	c.Argon(c.S(1), append([]string{"backup", "target", "add", "offsite", t.Dir, "--save-key", t.KeyFile, "--verify-schedule", "never", "--prune-schedule", "never"}, flags...)...)
+	c.Argon(c.S(1), append([]string{
+		"backup", "target", "add", "offsite", t.Dir, "--save-key", t.KeyFile, "--verify-schedule", "never",
+		"--prune-schedule", "never",
+	}, flags...)...)
 	return t
 }
 

@@ -41,7 +41,8 @@ func (c *Cluster) ConsoleServer(s *devcluster.Server, not ...string) (holder *de
 				continue
 			}
 			holder = c.ByName(m.GetName())
-			leaf, err := c.Handshake(res.GetCluster().GetSettings().GetConsoleIp(), pki.ServerHostname, res.GetCluster().GetCaCertificatePem())
+			leaf, err := c.Handshake(res.GetCluster().GetSettings().GetConsoleIp(), pki.ServerHostname,
+				res.GetCluster().GetCaCertificatePem())
 			return err == nil && leaf.Subject.CommonName == m.GetId()
 		}
 		return false

@@ -52,7 +52,8 @@ func (s System) command(t testing.TB) []string {
 		args = []string{
 			// QEMU emulates AMD's virtualization extensions, so PVH and HVM domains work too.
 			hostEmulator, "-cpu", "qemu64,family=16,+svm,+npt,+ssse3,+sse4.1,+sse4.2,+popcnt,+rdrand",
-			"-kernel", dir + "/xen", "-initrd", fmt.Sprintf("%[1]s/kernel console=hvc0 clocksource=tsc tsc=reliable %s,%[1]s/initrd", dir, options),
+			"-kernel", dir + "/xen", "-initrd",
+			fmt.Sprintf("%[1]s/kernel console=hvc0 clocksource=tsc tsc=reliable %s,%[1]s/initrd", dir, options),
 			"-append", "console=com1 com1=115200 dom0_mem=1280M,max:1280M spec-ctrl=no xpti=false bootscrub=off no_timer_check",
 		}
 	}

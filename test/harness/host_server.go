@@ -44,7 +44,10 @@ func (h DebianHost) Join(c *Cluster, name string, flags ...string) (powerOff fun
 	h.Programs = append([]string{Binary(t), "mkfs.ext4"}, h.Programs...)
 	h.Modules = append([]string{"virtio_pci", "virtio_net"}, h.Modules...)
 	script := fmt.Sprintf(joinScript, name, address, strings.Join(append([]string{c.S(1).Address, token}, flags...), " "), h.Setup)
-	nic := []string{"-nic", fmt.Sprintf("tap,model=virtio-net-pci,script=no,downscript=no,ifname=%s,mac=52:54:00:12:35:%02x", name, h.Index)}
+	nic := []string{
+		"-nic", fmt.Sprintf("tap,model=virtio-net-pci,script=no,downscript=no,ifname=%s,mac=52:54:00:12:35:%02x",
+			name, h.Index),
+	}
 	ctx, powerOff := context.WithCancel(t.Context())
 	cmd, out := exec.CommandContext(ctx, hostEmulator, slices.Concat(h.arguments(t, script), nic)...), &Buffer{}
 	cmd.Stdout, cmd.Stderr = out, out

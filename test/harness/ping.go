@@ -64,7 +64,9 @@ func (p *Pinger) listen() {
 	for {
 		n, _, err := p.conn.ReadFromIP(b)
 		if err != nil {
-			if p.conn.SetDeadline(time.Time{}) != nil { // SetDeadline fails only if the connection is closed. Otherwise the read failed because the address is unreachable.
+			if p.conn.SetDeadline(time.Time{}) != nil {
+				// SetDeadline fails only if the connection is closed. Otherwise the read failed because the
+				// address is unreachable.
 				return
 			}
 			continue

@@ -55,7 +55,10 @@ func platformTests() []test {
 	const debian13 = "test/debian13.sh "
 	tests := []test{
 		// A fresh clone builds its guest images on Debian 13 too.
-		{"debian13/demo", debian13 + `sh -c 'git clone -q . /tmp/argon-demo.$$; make -C /tmp/argon-demo.$$ demo; s=$?; rm -rf /tmp/argon-demo.$$; exit $s'`},
+		{
+			"debian13/demo", debian13 +
+				`sh -c 'git clone -q . /tmp/argon-demo.$$; make -C /tmp/argon-demo.$$ demo; s=$?; rm -rf /tmp/argon-demo.$$; exit $s'`,
+		},
 		{"debian13/unit", debian13 + "make test test-slow CI=true"},
 		{"debian13/e2e", debian13 + "sh -c 'scripts/need.sh npm=npm && make test-e2e CI=true'"},
 	}

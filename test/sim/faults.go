@@ -157,7 +157,9 @@ func (w *World) admit(ctx context.Context, token string, n int) (*argonv1.Server
 	}
 	candidate := syntheticServer(&argonv1.Meta{Name: ID("s", n)}, n, w.opts.Servers)
 	record.SetRole(candidate, record.RoleVote, !w.opts.Confined)
-	res, err := w.firstVoter().member.Admission.Admit(ctx, &argonv1.AdmitRequest{Token: token, CertificateRequest: request, Server: candidate})
+	res, err := w.firstVoter().member.Admission.Admit(ctx, &argonv1.AdmitRequest{
+		Token: token, CertificateRequest: request, Server: candidate,
+	})
 	return res.GetServer(), err
 }
 

@@ -47,7 +47,8 @@ func (w *World) viewOf(sourceID string) *catalog.View {
 	}
 	w.mu.RLock()
 	defer w.mu.RUnlock()
-	return w.voters[len(w.voters)-1].view // Use the last voter, because the first is the leader and is killed in some runs, which must not affect the relays.
+	// Use the last voter, because the first is the leader and is killed in some runs, which must not affect the relays.
+	return w.voters[len(w.voters)-1].view
 }
 
 // streamEnd is one end of a FollowCatalog stream.
@@ -87,7 +88,8 @@ func (s *server) call(ctx context.Context, at *argonv1.Server) (catalog.Stream, 
 	s.loops.Go(func() {
 		defer cancel()
 		far := streamEnd[answer, request]{ctx, answers, requests}
-		_ = s.w.serve(ctx, at.GetMeta().GetId(), s.id, far, far) // The error can be ignored, because the view notices that the stream has ended.
+		// The error can be ignored, because the view notices that the stream has ended.
+		_ = s.w.serve(ctx, at.GetMeta().GetId(), s.id, far, far)
 	})
 	return streamEnd[request, answer]{ctx, requests, answers}, nil
 }

@@ -52,11 +52,14 @@ func newHost(on *server, st *catalog.State) *host {
 
 func (h *host) start(ctx context.Context) func(time.Duration) {
 	log, gate := h.w.opts.Log.With("server", h.id), lease.NewGate(boottime.Now)
-	view := catalog.NewView(h.store, log).From(catalog.Source{ServerID: h.id, Whole: func(*catalog.State) bool { return false }, Follow: h.call})
+	view := catalog.NewView(h.store, log).From(catalog.Source{
+		ServerID: h.id, Whole: func(*catalog.State) bool { return false }, Follow: h.call,
+	})
 	h.view = view
 	a := agent.New(agent.Options{
 		ServerID: h.id, Store: h.store, View: view, Gate: gate, Hypervisors: hypervisor.NewRegistry(watchedHypervisor{&h.guests, h.server}),
-		Volumes: h, Replicas: &h.replicas, Space: nopResources{}, Images: noImages{}, Ports: nopResources{}, Networks: nopResources{}, Dirs: nopResources{},
+		Volumes: h, Replicas: &h.replicas, Space: nopResources{}, Images: noImages{}, Ports: nopResources{},
+		Networks: nopResources{}, Dirs: nopResources{},
 		Seeds: nopResources{}, Transport: noTransport{}, StartLimit: maxConcurrentJobs, Now: h.w.Now, Log: log,
 	})
 	h.loops.Go(func() { _ = view.Run(ctx) })

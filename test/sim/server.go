@@ -75,7 +75,8 @@ func (s *server) start() {
 	renewed, thaw := s.actor.start(ctx), make(chan struct{}, 1)
 	s.loops.Go(func() {
 		lease.KeepFor(ctx, lease.Tenant{
-			ServerID: s.id, Client: s.cli, Store: s.store, Typed: s.typed, Settings: s.w.opts.Settings, Servers: s.w.opts.Servers, Log: s.w.opts.Log,
+			ServerID: s.id, Client: s.cli, Store: s.store, Typed: s.typed, Settings: s.w.opts.Settings,
+			Servers: s.w.opts.Servers, Log: s.w.opts.Log,
 		}, func(until time.Duration) {
 			if was := time.Duration(s.until.Load()); was != 0 {
 				s.w.renewals.note(was - boottime.Now())

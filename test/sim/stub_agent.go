@@ -198,7 +198,8 @@ func (s *stubAgent) due() (jobs []job) {
 		}
 	}
 	for id, m := range s.machines {
-		if m.GetAssignment().GetServerId() == s.id && record.ToRunHere(m) && (s.guests[id] != m.GetAssignment().GetEpoch() || !record.Running(m)) {
+		if m.GetAssignment().GetServerId() == s.id && record.ToRunHere(m) &&
+			(s.guests[id] != m.GetAssignment().GetEpoch() || !record.Running(m)) {
 			add(id, func(ctx context.Context) error { return s.run(ctx, m) })
 		}
 	}
@@ -228,7 +229,9 @@ func (s *stubAgent) run(ctx context.Context, m *argonv1.Machine) (err error) {
 			}
 		}
 	}
-	if had, here := s.epochOf(id); !here || had != epoch { // Start the guest unless it already runs in this epoch and only its status report has to be retried.
+	had, here := s.epochOf(id)
+	if !here || had != epoch {
+		// Start the guest unless it already runs in this epoch and only its status report has to be retried.
 		if !s.mayRun() {
 			return errors.New("server lease has expired")
 		}
@@ -252,7 +255,8 @@ func (s *stubAgent) epochOf(machineID string) (epoch uint64, here bool) {
 func (s *stubAgent) report(ctx context.Context, m *argonv1.Machine, state argonv1.MachineState) (*argonv1.Machine, error) {
 	next := proto.CloneOf(m)
 	next.Status = &argonv1.MachineStatus{
-		State: state, ServerId: s.id, Epoch: m.GetAssignment().GetEpoch(), Starts: m.GetStatus().GetStarts(), Since: timestamppb.New(s.w.Now()),
+		State: state, ServerId: s.id, Epoch: m.GetAssignment().GetEpoch(), Starts: m.GetStatus().GetStarts(),
+		Since: timestamppb.New(s.w.Now()),
 	}
 	if state == argonv1.MachineState_MACHINE_STATE_RUNNING {
 		next.Status.Starts++

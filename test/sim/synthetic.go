@@ -52,7 +52,10 @@ func SyntheticState(servers, networkSize int) *catalog.State {
 	}
 	for n := range (servers*MachinesEach + networkSize - 1) / networkSize {
 		st.Networks.Put(ID("n", n), &catalogv1.Network{
-			Meta: meta("n", n), Vni: uint32(n + 1), Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/9"}}}},
+			Meta: meta("n", n), Vni: uint32(n + 1),
+			Spec: &argonv1.NetworkSpec{
+				Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.128.0.0/9"}}},
+			},
 		})
 	}
 	for v := range servers * VolumesEach {
@@ -71,7 +74,9 @@ func SyntheticState(servers, networkSize int) *catalog.State {
 			},
 			Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 			Assignment: &argonv1.Assignment{ServerId: on, Epoch: 1},
-			Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: on, Epoch: 1, Starts: 1, Since: since},
+			Status: &argonv1.MachineStatus{
+				State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: on, Epoch: 1, Starts: 1, Since: since,
+			},
 		})
 	}
 	return st
@@ -80,8 +85,10 @@ func SyntheticState(servers, networkSize int) *catalog.State {
 // syntheticServer returns the record of server s in a cluster of the given size.
 func syntheticServer(meta *argonv1.Meta, s, servers int) *argonv1.Server {
 	return &argonv1.Server{
-		Meta: meta, Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapNetworks}, Zone: fmt.Sprintf("rack-%d", s/RackOf(servers)),
-		Address: netip.AddrFrom4([4]byte{127, 10, byte(s >> 8), byte(s)}).String(), ApiPort: 7440, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
+		Meta: meta, Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapNetworks},
+		Zone:    fmt.Sprintf("rack-%d", s/RackOf(servers)),
+		Address: netip.AddrFrom4([4]byte{127, 10, byte(s >> 8), byte(s)}).String(), ApiPort: 7440, DataPort: 7441,
+		PeerPort: 7442, EtcdPort: 7443,
 		Capacity: &argonv1.Resources{Cpus: 64, MemoryBytes: 256 << 30, DiskBytes: 16 << 40},
 	}
 }
@@ -95,7 +102,8 @@ func syntheticVolume(meta *argonv1.Meta, v, servers int) *argonv1.Volume {
 	}
 	for i, on := range []int{v, v + servers/2 + v/servers%max(1, servers/4)} {
 		r.Replicas = append(r.Replicas, &argonv1.Replica{
-			Id: uint32(i + 1), ServerId: ID("s", on%servers), State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, Since: meta.GetCreated(), Incarnation: 1,
+			Id: uint32(i + 1), ServerId: ID("s", on%servers), State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC,
+			Since: meta.GetCreated(), Incarnation: 1,
 		})
 	}
 	if v < servers*MachinesEach {

@@ -63,7 +63,9 @@ func (w *World) newVoter(ctx context.Context) (*voter, error) {
 		return nil, err
 	}
 	v := &voter{member: member, view: catalog.NewView(member.Store(), w.opts.Log)}
-	v.observer = controller.NewObserver(v.view, w.Now).With(controller.Liveness{Held: member.Lease.Held, Late: member.LateServers, Probe: w.probe(member)})
+	v.observer = controller.NewObserver(v.view, w.Now).With(controller.Liveness{
+		Held: member.Lease.Held, Late: member.LateServers, Probe: w.probe(member),
+	})
 	return v, v.run(w, address)
 }
 
@@ -176,7 +178,9 @@ func withCaller(h http.Handler) http.Handler {
 	})
 }
 
-func (t catalogService) FollowCatalog(ctx context.Context, s *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
+func (t catalogService) FollowCatalog(
+	ctx context.Context, s *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse],
+) error {
 	return t.view.Serve(ctx, ctx.Value(callerKey{}).(string), s, s)
 }
 

@@ -86,14 +86,16 @@ func (p *SnapshotModel) Check(data []byte) error {
 			return fmt.Errorf("snapshot: cell %d holds %s, want one of %v", i, l.describe(b), marks)
 		}
 		seen[i] = at
-		if m := marks[at]; !m.zeros || zeros == 1 { // If the cell has several all-zero candidates, it is ambiguous which of them was read, so no bound follows.
+		if m := marks[at]; !m.zeros || zeros == 1 {
+			// If the cell has several all-zero candidates, it is ambiguous which of them was read, so no bound follows.
 			since = max(since, m.since)
 		}
 	}
 	for i, marks := range p.cells {
 		for _, m := range marks[seen[i]+1:] {
 			if m.ack > 0 && m.ack <= since {
-				return fmt.Errorf("snapshot: cell %d holds %v instead of %v, which was acknowledged before another write in the snapshot was issued", i, marks[seen[i]], m)
+				return fmt.Errorf("snapshot: cell %d holds %v instead of %v, which was acknowledged before another write in the snapshot was issued",
+					i, marks[seen[i]], m)
 			}
 		}
 	}

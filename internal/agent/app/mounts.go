@@ -31,7 +31,9 @@ const cephTimeout = time.Minute
 
 // AddShares adds the shares that a starting instance mounts to its container's spec. dir is the
 // instance's persistent directory on this server.
-func AddShares(ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m *argonv1.Machine, dir string, to *container.Spec) (err error) {
+func AddShares(
+	ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m *argonv1.Machine, dir string, to *container.Spec,
+) (err error) {
 	st = st.InProjectOf(m)
 	if to.Shares, err = sharerecord.Mounts(st, m); err != nil {
 		return err
@@ -89,7 +91,9 @@ func evictPredecessor(ctx context.Context, ceph *cephclient.Clients, stores map[
 }
 
 // PrepareCephMount fetches a share's key.
-func PrepareCephMount(ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m share.Mount, hostname string) (*share.CephAccess, error) {
+func PrepareCephMount(
+	ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m share.Mount, hostname string,
+) (*share.CephAccess, error) {
 	ctx, cancel := context.WithTimeout(ctx, cephTimeout)
 	defer cancel()
 	app := sharerecord.Named(st, m.Name)
@@ -99,7 +103,8 @@ func PrepareCephMount(ctx context.Context, st *catalog.State, ceph *cephclient.C
 		return nil, err
 	}
 	a := &share.CephAccess{
-		User: cephfs.User(id, m.ReadOnly), FileSystem: client.FileSystem, Path: app.GetSubvolume().GetPath(), Hostname: hostname, FUSE: !cephmount.InKernel(),
+		User: cephfs.User(id, m.ReadOnly), FileSystem: client.FileSystem, Path: app.GetSubvolume().GetPath(),
+		Hostname: hostname, FUSE: !cephmount.InKernel(),
 	}
 	connection := catalog.Named(&st.Stores, store).GetCeph()
 	if a.Monitors, err = cephfs.Monitors(ctx, connection.GetMonitors()); err != nil {

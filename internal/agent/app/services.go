@@ -115,7 +115,9 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 	ctx, cancel := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
 	log := s.log.With("app", who.App, "instance", who.Index)
-	serving.Go(credential.Keep(ctx, dir, log, func(ctx context.Context) (time.Time, error) { return s.renewCertificate(ctx, dir, instanceID) }))
+	serving.Go(credential.Keep(ctx, dir, log, func(ctx context.Context) (time.Time, error) {
+		return s.renewCertificate(ctx, dir, instanceID)
+	}))
 	service.Stop = func() { cancel(); serving.Wait() }
 	for name, serve := range sockets {
 		socket, err := nofollow.Listen(filepath.Join(dir, name))

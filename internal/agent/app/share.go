@@ -26,7 +26,9 @@ import (
 
 // addFileServerServices mounts the Argon binary and the host's NFS-Ganesha into a file server's
 // container, and adds the socket from which the file server learns its clients.
-func (s *Services) addFileServerServices(to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error, m *argonv1.Machine) error {
+func (s *Services) addFileServerServices(
+	to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error, m *argonv1.Machine,
+) error {
 	if err := mountArgon(to, share.BinaryPath); err != nil {
 		return err
 	}
@@ -67,7 +69,10 @@ func (s *Services) serveFileServer(ctx context.Context, conn net.Conn, m *argonv
 			if err := in.Decode(&u); err != nil {
 				return err
 			}
-			s.shareUsage.set(name, &argonv1.ShareUsage{Name: m.GetMeta().GetName(), Project: m.GetMeta().GetProject(), UsedBytes: u.UsedBytes, TotalBytes: u.TotalBytes, Files: u.Files})
+			s.shareUsage.set(name, &argonv1.ShareUsage{
+				Name: m.GetMeta().GetName(), Project: m.GetMeta().GetProject(), UsedBytes: u.UsedBytes,
+				TotalBytes: u.TotalBytes, Files: u.Files,
+			})
 		}
 	})
 	s.log.Debug("a file server disconnected", "share", name, "err", g.Wait())

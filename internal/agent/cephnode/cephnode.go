@@ -103,8 +103,9 @@ func (r *Reconciler) reconcile(ctx context.Context, st *catalog.State) error {
 		return r.setServices(ctx, nil)
 	}
 	p := pass{Reconciler: r, store: s, node: deploy.Node{
-		Dir: filepath.Join(r.Dir, s.GetCeph().GetFsid()), RunDir: r.RunDir, FSID: s.GetCeph().GetFsid(), Monitors: s.GetCeph().GetMonitors(),
-		Address: server.GetAddress(), Location: cephlayout.Location(st, s, server),
+		Dir: filepath.Join(r.Dir, s.GetCeph().GetFsid()), RunDir: r.RunDir, FSID: s.GetCeph().GetFsid(),
+		Monitors: s.GetCeph().GetMonitors(),
+		Address:  server.GetAddress(), Location: cephlayout.Location(st, s, server),
 	}}
 	if s.GetRemoving() {
 		return p.destroy(ctx)
@@ -247,7 +248,9 @@ func (p pass) prepareMonitor(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	for _, prepare := range []func(context.Context, *cephcli.Client, string) error{p.node.PrepareManager, p.node.PrepareMDS, p.node.PrepareMonitor} {
+	for _, prepare := range []func(context.Context, *cephcli.Client, string) error{
+		p.node.PrepareManager, p.node.PrepareMDS, p.node.PrepareMonitor,
+	} {
 		if err := prepare(ctx, c, name); err != nil {
 			return err
 		}
@@ -298,7 +301,9 @@ func (p pass) erase(ctx context.Context, d *argonv1.CephDisk) error {
 		return err
 	}
 	return p.update(ctx, func(s *argonv1.Store) {
-		s.Deployment.Disks = slices.DeleteFunc(s.Deployment.Disks, func(other *argonv1.CephDisk) bool { return other.GetUuid() == d.GetUuid() })
+		s.Deployment.Disks = slices.DeleteFunc(s.Deployment.Disks, func(other *argonv1.CephDisk) bool {
+			return other.GetUuid() == d.GetUuid()
+		})
 	})
 }
 

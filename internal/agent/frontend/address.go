@@ -61,7 +61,8 @@ func (a Address) Run(ctx context.Context) error {
 
 // remaining returns how much longer this server may answer on ip.
 func (a Address) remaining(st *catalog.State, ip netip.Addr) time.Duration {
-	if !ip.IsValid() || consoleip.Of(st.Cluster) != ip || st.Cluster.GetConsole().GetServerId() != a.ServerID || !consoleip.IsVoter(st.Servers.Get(a.ServerID)) {
+	if !ip.IsValid() || consoleip.Of(st.Cluster) != ip || st.Cluster.GetConsole().GetServerId() != a.ServerID ||
+		!consoleip.IsVoter(st.Servers.Get(a.ServerID)) {
 		return 0
 	}
 	return a.Lease(st.Revision)

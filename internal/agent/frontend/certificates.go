@@ -119,7 +119,8 @@ func (c Certificates) issue(ctx context.Context, cluster *argonv1.Cluster, old *
 	if err != nil {
 		return nil, fmt.Errorf("parse cluster CA: %w", err)
 	}
-	if old != nil && bytes.Equal(old.Leaf.AuthorityKeyId, root.SubjectKeyId) && slices.Equal(consolecert.Names(old.Leaf), hosts) && now.Before(consolecert.RenewAt(old.Leaf)) {
+	if old != nil && bytes.Equal(old.Leaf.AuthorityKeyId, root.SubjectKeyId) &&
+		slices.Equal(consolecert.Names(old.Leaf), hosts) && now.Before(consolecert.RenewAt(old.Leaf)) {
 		return old, nil
 	}
 	ca, err := pki.FindCA(cluster.GetCaCertificatePem(), func(name string) ([]byte, error) { return c.Vault.Store.GetSecret(ctx, name) })

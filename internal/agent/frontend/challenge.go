@@ -63,8 +63,9 @@ func (c Challenges) awaitOtherAddress(ctx context.Context, address string) {
 
 func (c Challenges) serve(ln net.Listener) {
 	server := &http.Server{
-		Handler: webconsole.ChallengeHandler(c.Vault), ReadTimeout: challengeTimeout, WriteTimeout: challengeTimeout, MaxHeaderBytes: maxChallengeHeaderBytes,
-		ErrorLog: slog.NewLogLogger(c.Log.Handler(), slog.LevelDebug),
+		Handler: webconsole.ChallengeHandler(c.Vault), ReadTimeout: challengeTimeout, WriteTimeout: challengeTimeout,
+		MaxHeaderBytes: maxChallengeHeaderBytes,
+		ErrorLog:       slog.NewLogLogger(c.Log.Handler(), slog.LevelDebug),
 	}
 	server.SetKeepAlivesEnabled(false)
 	_ = server.Serve(netutil.LimitListener(ln, maxChallengeConnections)) // It returns when ln is closed.

@@ -59,7 +59,10 @@ func initConfigFor(c *argonv1.Container, resolved secrets.Resolved) initconfig.C
 		User: c.GetUser(), WorkDir: c.GetWorkDir(),
 	}
 	for _, m := range c.GetMounts() {
-		o.Mounts = append(o.Mounts, initconfig.Mount{Path: m.GetPath(), ReadOnly: m.GetReadOnly(), FileSystem: m.GetFileSystem(), NoCopy: m.GetNoCopy(), SubPath: m.GetSubPath()})
+		o.Mounts = append(o.Mounts, initconfig.Mount{
+			Path: m.GetPath(), ReadOnly: m.GetReadOnly(), FileSystem: m.GetFileSystem(), NoCopy: m.GetNoCopy(),
+			SubPath: m.GetSubPath(),
+		})
 	}
 	for _, f := range resolved.Files {
 		o.Files = append(o.Files, initconfig.File{Path: f.Target, Data: f.Data, Mode: f.Mode, UID: f.UID, GID: f.GID})

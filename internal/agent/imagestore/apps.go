@@ -122,7 +122,9 @@ func (p Apps) Pack(path, name string, wanted []argonv1.Architecture, w io.Writer
 }
 
 // Pull implements image.Apps.
-func (p Apps) Pull(ctx context.Context, reference string, login image.Login, wanted []argonv1.Architecture, w io.Writer) (image.AppInfo, error) {
+func (p Apps) Pull(
+	ctx context.Context, reference string, login image.Login, wanted []argonv1.Architecture, w io.Writer,
+) (image.AppInfo, error) {
 	r, err := p.registry(login)
 	if err != nil {
 		return image.AppInfo{}, err
@@ -177,6 +179,8 @@ func writeAll(w io.Writer, wanted []argonv1.Architecture, open func(string) (*ro
 		}
 		return img, nil
 	})
-	info.Architectures = slices.DeleteFunc(slices.Clone(wanted), func(a argonv1.Architecture) bool { return !slices.Contains(found, record.GoArchitecture(a)) })
+	info.Architectures = slices.DeleteFunc(slices.Clone(wanted), func(a argonv1.Architecture) bool {
+		return !slices.Contains(found, record.GoArchitecture(a))
+	})
 	return info, err
 }

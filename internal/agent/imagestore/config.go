@@ -28,10 +28,16 @@ const (
 )
 
 // honouredFields are the fields of an image's configuration that Argon applies or shows.
-var honouredFields = []string{"User", "Env", "Entrypoint", "Cmd", "WorkingDir", "StopSignal", "ExposedPorts", "Volumes", "Labels", "Healthcheck", "Shell"}
+var honouredFields = []string{
+	"User", "Env", "Entrypoint", "Cmd", "WorkingDir", "StopSignal", "ExposedPorts", "Volumes", "Labels", "Healthcheck",
+	"Shell",
+}
 
 // buildFields matter only to builds or to Windows. Docker does not apply them to a container either.
-var buildFields = []string{"OnBuild", "Image", "Hostname", "ArgsEscaped", "AttachStdin", "AttachStdout", "AttachStderr", "OpenStdin", "StdinOnce", "Tty"}
+var buildFields = []string{
+	"OnBuild", "Image", "Hostname", "ArgsEscaped", "AttachStdin", "AttachStdout", "AttachStderr", "OpenStdin",
+	"StdinOnce", "Tty",
+}
 
 // dockerConfig adds the fields that go-containerregistry lacks.
 type dockerConfig struct {

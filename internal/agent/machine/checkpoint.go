@@ -61,7 +61,8 @@ func nextForCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, serverID strin
 // canBeSaved reports whether the machine's guest is running on this server and its desired state
 // matches the checkpoint's purpose.
 func canBeSaved(c *argonv1.Checkpoint, m *argonv1.Machine, seen machineSeen) bool {
-	if m.GetRun().GetDesired() != record.DesiredFor(c) || m.GetRun().GetResume() != nil || m.GetAssignment().GetMigration() != nil || len(seen.guests) != 1 || !seen.disks.ready {
+	if m.GetRun().GetDesired() != record.DesiredFor(c) || m.GetRun().GetResume() != nil ||
+		m.GetAssignment().GetMigration() != nil || len(seen.guests) != 1 || !seen.disks.ready {
 		return false
 	}
 	g := seen.guests[0]
@@ -93,7 +94,8 @@ func supersededByCheckpoint(m *argonv1.Machine, g guestSeen) bool {
 // leftPaused reports whether a guest is paused and no job is about to resume it. This happens when
 // the job that paused the guest fails, or when the daemon exits during that job.
 func leftPaused(m *argonv1.Machine, g guestSeen) bool {
-	return m.GetAssignment().GetMigration() == nil && (g.status.Reason == hypervisor.ByRequest || g.status.State == hypervisor.Migrated || neverRan(g))
+	return m.GetAssignment().GetMigration() == nil &&
+		(g.status.Reason == hypervisor.ByRequest || g.status.State == hypervisor.Migrated || neverRan(g))
 }
 
 // beingSuspended reports whether the catalog shows that the machine's memory is being saved for a

@@ -413,18 +413,24 @@ func (cp *checkpoints) awaitSnapshots(ctx context.Context, c *argonv1.Checkpoint
 
 // commitCheckpoint marks the checkpoint as ready. From then on a suspended machine resumes from the
 // checkpoint, and its guest must not run again.
-func (cp *checkpoints) commitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest, t checkpointResult) error {
+func (cp *checkpoints) commitCheckpoint(
+	ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest, t checkpointResult,
+) error {
 	// Ignore cancellation: the job is canceled as soon as the commit appears in the cached catalog
 	// view, which may be before the commit's response arrives.
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkpointStepTimeout)
 	defer cancel()
 	err := cp.change(bounded, c, func(c *argonv1.Checkpoint, now *argonv1.Machine) error {
-		if c.GetState() != cpTaking || c.GetServerId() != cp.ServerID || !reconcile.AssignedTo(now, cp.ServerID) || now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() {
+		if c.GetState() != cpTaking || c.GetServerId() != cp.ServerID || !reconcile.AssignedTo(now, cp.ServerID) ||
+			now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() {
 			return reconcile.ErrStale
 		}
 		c.State, c.Taken, c.Pause = cpReady, timestamppb.New(t.stopped), durationpb.New(t.pause)
 		c.MemoryBytes, c.StoredBytes, c.PauseReason = t.totals.Raw, t.totals.Stored, t.mode.Reason
-		c.Platform = &argonv1.Platform{Acceleration: accelerationOf(g.acceleration), HypervisorVersion: t.platform.Version, MachineType: t.platform.Machine}
+		c.Platform = &argonv1.Platform{
+			Acceleration: accelerationOf(g.acceleration), HypervisorVersion: t.platform.Version,
+			MachineType: t.platform.Machine,
+		}
 		if !record.ForSuspend(c) {
 			return nil
 		}
@@ -470,7 +476,9 @@ func (cp *checkpoints) failCheckpoint(ctx context.Context, c *argonv1.Checkpoint
 
 // change updates a checkpoint and its machine in one transaction. The callback's m is nil if the
 // machine no longer exists.
-func (cp *checkpoints) change(ctx context.Context, c *argonv1.Checkpoint, change func(c *argonv1.Checkpoint, m *argonv1.Machine) error) error {
+func (cp *checkpoints) change(
+	ctx context.Context, c *argonv1.Checkpoint, change func(c *argonv1.Checkpoint, m *argonv1.Machine) error,
+) error {
 	for {
 		now, err := cp.Store.Checkpoints.Get(ctx, c.GetMeta().GetId())
 		if err != nil {

@@ -203,7 +203,8 @@ func (hp *hotplug) matchDevices(ctx context.Context, m *argonv1.Machine, g *gues
 			return catalog.ErrUnchanged
 		}
 		let := func(id string) bool { return slices.Contains(released, id) }
-		now.Assignment.ActiveHardware, now.Spec.VolumeIds, now.Run.Detaching = h, slices.DeleteFunc(now.GetSpec().GetVolumeIds(), let), slices.DeleteFunc(now.GetRun().GetDetaching(), let)
+		now.Assignment.ActiveHardware, now.Spec.VolumeIds, now.Run.Detaching = h,
+			slices.DeleteFunc(now.GetSpec().GetVolumeIds(), let), slices.DeleteFunc(now.GetRun().GetDetaching(), let)
 		return nil
 	})
 }
@@ -213,7 +214,8 @@ func (hp *hotplug) recordDevices(ctx context.Context, m *argonv1.Machine, change
 	ctx, cancel := reconcile.WriteContext(ctx, hp.Store)
 	defer cancel()
 	now, err := hp.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
-		if !reconcile.AssignedTo(now, hp.ServerID) || now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() || now.GetAssignment().GetMigration() != nil || now.GetRun().GetResume() != nil {
+		if !reconcile.AssignedTo(now, hp.ServerID) || now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() ||
+			now.GetAssignment().GetMigration() != nil || now.GetRun().GetResume() != nil {
 			return reconcile.ErrStale
 		}
 		return change(now)
@@ -263,7 +265,10 @@ func diskList(h *argonv1.Hardware) *[]*argonv1.Device { return &h.Disks }
 func nicList(h *argonv1.Hardware) *[]*argonv1.Device { return &h.Networks }
 
 // plugDevice records a device in the first free slot and then hot-plugs it.
-func (hp *hotplug) plugDevice(ctx context.Context, m *argonv1.Machine, g *guest, id string, maxSlots int, list func(*argonv1.Hardware) *[]*argonv1.Device, add func(context.Context, *argonv1.Device) error) error {
+func (hp *hotplug) plugDevice(
+	ctx context.Context, m *argonv1.Machine, g *guest, id string, maxSlots int,
+	list func(*argonv1.Hardware) *[]*argonv1.Device, add func(context.Context, *argonv1.Device) error,
+) error {
 	var d *argonv1.Device
 	_, err := hp.recordDevices(ctx, m, func(now *argonv1.Machine) error {
 		c := record.PendingChange(now)
@@ -337,7 +342,8 @@ func (hp *hotplug) lockDevices(ctx context.Context, m *argonv1.Machine, g *guest
 	if err != nil {
 		return nil, fmt.Errorf("query guest devices: %w", err)
 	}
-	if size != sizeOf(h) || !slices.Equal(has.Disks, slotsOf(h.GetDisks())) || len(h.GetNetworks()) > 0 && !slices.Equal(has.Networks, slotsOf(h.GetNetworks())) {
+	if size != sizeOf(h) || !slices.Equal(has.Disks, slotsOf(h.GetDisks())) ||
+		len(h.GetNetworks()) > 0 && !slices.Equal(has.Networks, slotsOf(h.GetNetworks())) {
 		hp.table.update(func() { g.hardware.recheck, g.hardware.after = true, time.Time{} })
 		return nil, errChanging
 	}

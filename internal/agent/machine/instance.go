@@ -42,9 +42,10 @@ func (p *Pass) planNextImage(m *argonv1.Machine, local *machine) {
 	if image == "" || done || !reconcile.AssignedTo(m, rc.ServerID) || !p.images.Has(image) {
 		return
 	}
-	p.plan.Add("unpack/"+m.GetMeta().GetId(), reconcile.Job{Step: "unpack " + image, Cancelable: true, Urgent: true, Run: func(ctx context.Context) error {
-		return rc.prepareImage(ctx, local, image)
-	}})
+	p.plan.Add("unpack/"+m.GetMeta().GetId(),
+		reconcile.Job{Step: "unpack " + image, Cancelable: true, Urgent: true, Run: func(ctx context.Context) error {
+			return rc.prepareImage(ctx, local, image)
+		}})
 }
 
 func (rc *Reconciler) prepareImage(ctx context.Context, local *machine, imageID string) error {

@@ -308,7 +308,8 @@ func nextForVCPUs(m *argonv1.Machine, g guestSeen, disks disksSeen, allowed bool
 // migration. A migrated guest must be resumed once, because QEMU activates its disks only then.
 func staysPaused(m *argonv1.Machine) bool {
 	last := m.GetAssignment().GetLastMigration()
-	return m.GetRun().GetPaused() && m.GetAssignment().GetMigration() == nil && (last == nil || last.GetFailure() != "" || last.GetResumed() != nil)
+	return m.GetRun().GetPaused() && m.GetAssignment().GetMigration() == nil &&
+		(last == nil || last.GetFailure() != "" || last.GetResumed() != nil)
 }
 
 // haltTimeout is how long a guest's process may stay halted by a signal such as SIGSTOP before the
@@ -335,7 +336,8 @@ func limitsOf(m *argonv1.Machine) hypervisor.Limits {
 // during a migration, because the target guest is created with the same devices as the source
 // guest.
 func needsDeviceChange(m *argonv1.Machine, g guestSeen, disks disksSeen) bool {
-	if m.GetAssignment().GetMigration() != nil || g.status.State != hypervisor.Running || record.IsContainer(m) { // A container is replaced instead.
+	if m.GetAssignment().GetMigration() != nil || g.status.State != hypervisor.Running || record.IsContainer(m) {
+		// A container is replaced instead.
 		return false
 	}
 	c := record.PendingChange(m)
@@ -421,5 +423,6 @@ func neverRan(g guestSeen) bool {
 // stopRequested reports whether a running guest should be shut down with its power button.
 func stopRequested(m *argonv1.Machine, g guestSeen) bool {
 	w := record.DesiredHere(m)
-	return m != nil && w != argonv1.DesiredState_DESIRED_STATE_RUNNING && w != argonv1.DesiredState_DESIRED_STATE_SUSPENDED && g.adopted && !g.isSaving() && !inTransit(g)
+	return m != nil && w != argonv1.DesiredState_DESIRED_STATE_RUNNING &&
+		w != argonv1.DesiredState_DESIRED_STATE_SUSPENDED && g.adopted && !g.isSaving() && !inTransit(g)
 }

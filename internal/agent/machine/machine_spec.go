@@ -77,16 +77,21 @@ func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hype
 	}
 	spec := hypervisor.Spec{
 		ID: g.id, Name: m.GetMeta().GetName(), CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()),
-		Acceleration: g.acceleration, Limits: limitsOf(m), Ports: ports, Dir: dir, Firmware: hypervisor.Firmware(record.FormatEnum(m.GetSpec().GetFirmware())),
+		Acceleration: g.acceleration, Limits: limitsOf(m), Ports: ports, Dir: dir,
+		Firmware:   hypervisor.Firmware(record.FormatEnum(m.GetSpec().GetFirmware())),
 		Generation: m.GetRun().GetGenerationId(), Container: containerOf(l.View.State(), m),
 		MachineVersion: m.GetMachineVersion(), UUID: record.SystemUUID(m), MigrationConnections: hardware.MigrationConnections(m),
 	}
 	g.ports.set, g.secrets.notified = portsOf(m), secretsOf(m)
 	g.hardware.reported = l.initialDiskSizes(m)
 	h := record.EffectiveHardware(m)
-	spec.Model, spec.Processor = hardware.Guest(m.GetSpec().GetModel(), h), hypervisor.Processor(cmp.Or(h.GetCpuModel(), record.FormatEnum(h.GetCpuLevel())))
+	spec.Model, spec.Processor = hardware.Guest(m.GetSpec().GetModel(), h),
+		hypervisor.Processor(cmp.Or(h.GetCpuModel(), record.FormatEnum(h.GetCpuLevel())))
 	spec.CPUFeatures = h.GetCpuFeatures()
-	spec.Hotplug = hypervisor.HotplugLimits{CPUs: int(h.GetMaxCpus()), MemoryBytes: int64(h.GetMaxMemoryBytes()), BootMemoryBytes: int64(h.GetBootMemoryBytes())}
+	spec.Hotplug = hypervisor.HotplugLimits{
+		CPUs: int(h.GetMaxCpus()), MemoryBytes: int64(h.GetMaxMemoryBytes()),
+		BootMemoryBytes: int64(h.GetBootMemoryBytes()),
+	}
 	if m.GetSpec().GetCloudInit() != nil {
 		whole, err := l.Store.WithCloudInit(ctx, m)
 		if err != nil {
@@ -164,7 +169,9 @@ func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Dis
 //
 // recordStarting also calls the hardware callback and stores the result as the machine's active
 // hardware. It returns the machine with that hardware applied.
-func (l *launcher) recordStarting(ctx context.Context, id string, epoch uint64, hardware func(*argonv1.Machine) *argonv1.Hardware) (*argonv1.Machine, error) {
+func (l *launcher) recordStarting(
+	ctx context.Context, id string, epoch uint64, hardware func(*argonv1.Machine) *argonv1.Hardware,
+) (*argonv1.Machine, error) {
 	m, err := l.Store.Machines.Update(ctx, id, func(m *argonv1.Machine) error {
 		if !reconcile.AssignedTo(m, l.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
 			return reconcile.ErrStale

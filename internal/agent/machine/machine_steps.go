@@ -264,7 +264,8 @@ func (rc *Reconciler) differs(o observation, m *argonv1.Machine, now time.Time) 
 func (rc *Reconciler) report(ctx context.Context, seen *argonv1.Machine, serverName string, o observation) error {
 	var old *argonv1.MachineStatus
 	m, err := rc.Store.Machines.Update(ctx, seen.GetMeta().GetId(), func(m *argonv1.Machine) error {
-		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != seen.GetAssignment().GetEpoch() || desiredHere(rc.View.State().Cluster, m) != record.DesiredHere(seen) ||
+		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != seen.GetAssignment().GetEpoch() ||
+			desiredHere(rc.View.State().Cluster, m) != record.DesiredHere(seen) ||
 			!proto.Equal(m.GetStatus(), seen.GetStatus()) {
 			return reconcile.ErrStale
 		}
@@ -322,7 +323,8 @@ func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, 
 		return fmt.Errorf("adopt guest %s: %w", g.id, err)
 	}
 	rc.table.mu.Lock()
-	g.found, g.limits.unknown, g.ports.unknown, g.secrets.unknown, g.hardware.recheck, g.info = true, true, true, true, true, m.GetStatus().GetGuest()
+	g.found, g.limits.unknown, g.ports.unknown, g.secrets.unknown, g.hardware.recheck, g.info = true, true, true, true,
+		true, m.GetStatus().GetGuest()
 	g.hardware.reported = m.GetStatus().GetDiskSizes()
 	// Migrations and checkpoints need the acceleration. The status lacks it if the previous daemon
 	// exited just after it had started the guest.
@@ -350,13 +352,17 @@ func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
 	if err != nil {
 		return err
 	}
-	g := newGuest(GuestID(id, epoch), by, guestSeen{epoch: epoch, acceleration: accel, limits: limitsSeen{unknown: limitsOf(m) != hypervisor.Limits{}}})
+	g := newGuest(GuestID(id, epoch), by, guestSeen{
+		epoch: epoch, acceleration: accel, limits: limitsSeen{unknown: limitsOf(m) != hypervisor.Limits{}},
+	})
 	spec, err := rc.launcher.spec(ctx, m, g)
 	defer closeDevices(spec.Networks...)
 	if err == nil {
 		var handle hypervisor.Guest
 		if handle, err = by.Start(ctx, spec); err == nil {
-			rc.table.markAdopted(ctx, g, handle, hypervisor.Status{State: hypervisor.Running, Unhealthy: spec.Container != nil && spec.Container.Health != nil})
+			rc.table.markAdopted(ctx, g, handle, hypervisor.Status{
+				State: hypervisor.Running, Unhealthy: spec.Container != nil && spec.Container.Health != nil,
+			})
 			if why := rc.table.addStarted(id, g); why != "" {
 				rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-restarted", why))
 			}

@@ -31,7 +31,8 @@ func checkIncomingMigration(st *catalog.State, serverID, from, guestID string) e
 	if st != nil {
 		for m := range st.MachinesOn(serverID) {
 			mig := m.GetAssignment().GetMigration()
-			if reconcile.MigratesTo(m, serverID) && reconcile.AssignedTo(m, from) && mig.GetPhase() == copying && GuestID(m.GetMeta().GetId(), mig.GetEpoch()) == guestID {
+			if reconcile.MigratesTo(m, serverID) && reconcile.AssignedTo(m, from) && mig.GetPhase() == copying &&
+				GuestID(m.GetMeta().GetId(), mig.GetEpoch()) == guestID {
 				return nil
 			}
 		}

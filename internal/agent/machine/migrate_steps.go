@@ -186,7 +186,8 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 		case errors.Is(err, reconcile.ErrStale), errors.Is(err, catalog.ErrNotFound):
 			return reconcile.ErrStale
 		}
-		mg.Log.Warn("migration handover outcome unknown; machine stays paused until the catalog responds", "machine", m.GetMeta().GetName(), "err", err)
+		mg.Log.Warn("migration handover outcome unknown; machine stays paused until the catalog responds",
+			"machine", m.GetMeta().GetName(), "err", err)
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -200,7 +201,8 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 // based (the second argument).
 func (mg *migrations) stillCurrent(now, decided *argonv1.Machine) bool {
 	return reconcile.AssignedTo(now, mg.ServerID) && now.GetAssignment().GetEpoch() == decided.GetAssignment().GetEpoch() &&
-		now.GetAssignment().GetMigration() != nil && now.GetAssignment().GetMigration().GetId() == decided.GetAssignment().GetMigration().GetId()
+		now.GetAssignment().GetMigration() != nil &&
+		now.GetAssignment().GetMigration().GetId() == decided.GetAssignment().GetMigration().GetId()
 }
 
 // serverName returns a server's name, or its ID if the server is unknown.
@@ -261,7 +263,8 @@ func (mg *migrations) recordFailure(ctx context.Context, m *argonv1.Machine, why
 		if now.GetAssignment().GetMigration() == nil || now.GetAssignment().GetMigration().GetId() != mig.GetId() {
 			return reconcile.ErrStale
 		}
-		source := mg.View.State().Servers.Get(now.GetAssignment().GetServerId()) // The target server also calls this method, so the source may not be this server.
+		// The target server also calls this method, so the source may not be this server.
+		source := mg.View.State().Servers.Get(now.GetAssignment().GetServerId())
 		workload.EndMigration(now.Assignment, source, mg.Now(), why)
 		return nil
 	})
@@ -417,7 +420,9 @@ func (p *Pass) planArrival(id string, m *argonv1.Machine, local *machine) {
 	if !g.resumedAfterMigration.IsZero() {
 		at = at.Add(g.resumedAfterMigration.Sub(local.assignedAt))
 	}
-	p.plan.Add("arrival/"+id, reconcile.Job{Step: "record", Run: func(ctx context.Context) error { return rc.migrations.recordArrival(ctx, m, at) }})
+	p.plan.Add("arrival/"+id, reconcile.Job{
+		Step: "record", Run: func(ctx context.Context) error { return rc.migrations.recordArrival(ctx, m, at) },
+	})
 }
 
 func (mg *migrations) recordArrival(ctx context.Context, m *argonv1.Machine, at time.Time) error {

@@ -69,7 +69,10 @@ func (e phaseEvent) String() string {
 // (lockDevices). When a migration is aborted, the guest can resume before the sending job notices
 // the abort. The guest then stays in the sending phase until that job finishes.
 var transitions = map[phase]map[phaseEvent]phase{
-	steady:      {receiveBegan: arriving, guestResumed: steady, saveBegan: saving, sendBegan: sending, sendEnded: steady, migrationAborted: steady},
+	steady: {
+		receiveBegan: arriving, guestResumed: steady, saveBegan: saving, sendBegan: sending, sendEnded: steady,
+		migrationAborted: steady,
+	},
 	restored:    {restoreSettled: steady, migrationAborted: restored},
 	arriving:    {guestResumed: steady, migrationAborted: arriving},
 	saving:      {guestResumed: saving, saveEnded: steady, migrationAborted: saving},

@@ -50,7 +50,8 @@ func (rc *Reconciler) kill(ctx context.Context, m *argonv1.Machine, g *guest, re
 		return fmt.Errorf("kill guest %s: %w", g.id, err)
 	}
 	if stopTimedOut {
-		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stop-forced", "guest did not shut down in time and was killed"))
+		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-stop-forced",
+			"guest did not shut down in time and was killed"))
 	}
 	return nil
 }

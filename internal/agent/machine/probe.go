@@ -27,7 +27,9 @@ func (p *Pass) planProbe() {
 	if p.plan.Now.Before(rc.table.reprobeAt) || server == nil || server.GetWitness() {
 		return
 	}
-	p.plan.Add("probe", reconcile.Job{Step: "probe", Cancelable: true, Run: func(ctx context.Context) error { return rc.findAcceleration(ctx, server) }})
+	p.plan.Add("probe", reconcile.Job{
+		Step: "probe", Cancelable: true, Run: func(ctx context.Context) error { return rc.findAcceleration(ctx, server) },
+	})
 }
 
 func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Server) error {
@@ -47,7 +49,8 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 	if last, _ := rc.probed(); probe.Reason != "" && probe.Reason != last.Reason {
 		rc.emitOnce(ctx, &argonv1.Event{
 			Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "server", SubjectId: rc.ServerID, SubjectName: server.GetMeta().GetName(),
-			Reason: "acceleration-fallback", Message: fmt.Sprintf("guests fall back to %s, which is slow: %s", probe.Acceleration, probe.Reason),
+			Reason:  "acceleration-fallback",
+			Message: fmt.Sprintf("guests fall back to %s, which is slow: %s", probe.Acceleration, probe.Reason),
 		})
 	}
 	// Storing the probe's result must be the job's last action. Once the result is stored, the next

@@ -74,7 +74,10 @@ type Reconciler struct {
 // New returns a Reconciler. Call Scan before the first pass.
 func New(env reconcile.Env, jobs *reconcile.Runner, o Options) *Reconciler {
 	t := &guestTable{Env: env, jobs: jobs, machines: map[string]*machine{}, consoles: map[string]bool{}}
-	l := &launcher{Env: env, table: t, volumes: o.Volumes, ports: o.Ports, networks: o.Networks, dirs: o.Dirs, seeds: o.Seeds, devices: o.Devices, imagePath: o.ImagePath}
+	l := &launcher{
+		Env: env, table: t, volumes: o.Volumes, ports: o.Ports, networks: o.Networks, dirs: o.Dirs, seeds: o.Seeds,
+		devices: o.Devices, imagePath: o.ImagePath,
+	}
 	hp := &hotplug{Env: env, table: t, launcher: l, volumes: o.Volumes}
 	pauses := pauseLimit(cmp.Or(o.PauseTimeout, time.Minute))
 	return &Reconciler{

@@ -56,7 +56,9 @@ func (cp *checkpoints) checkMemory(ctx context.Context, st *catalog.State, m *ar
 // withMemory passes a reader for a checkpoint's memory to the given callback. It reports the
 // progress in the machine's status. The string argument names the activity in that report, such as
 // "checked" or "read".
-func (cp *checkpoints) withMemory(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint, what string, use func(io.Reader) error) error {
+func (cp *checkpoints) withMemory(
+	ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint, what string, use func(io.Reader) error,
+) error {
 	conn, err := cp.connectMemory(ctx, c)
 	if err != nil {
 		return err
@@ -73,7 +75,8 @@ func (cp *checkpoints) withMemory(ctx context.Context, m *argonv1.Machine, c *ar
 		err = use(&progressReader{
 			Reader: r, now: cp.Now, total: c.GetMemoryBytes(), lastReport: cp.Now(),
 			report: func(progress string) {
-				cp.table.setActivity(m.GetMeta().GetId(), fmt.Sprintf("memory of checkpoint %s is being %s: %s", c.GetMeta().GetName(), what, progress))
+				cp.table.setActivity(m.GetMeta().GetId(),
+					fmt.Sprintf("memory of checkpoint %s is being %s: %s", c.GetMeta().GetName(), what, progress))
 			},
 		})
 	}
@@ -126,7 +129,10 @@ func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c 
 				return err
 			}
 			if s := record.Snapshot(v, snapshot); !record.Taken(s) {
-				return unusableError{fmt.Errorf("checkpoint %s: snapshot of disk %s no longer exists", c.GetMeta().GetName(), v.GetMeta().GetName())}
+				return unusableError{
+					fmt.Errorf("checkpoint %s: snapshot of disk %s no longer exists",
+						c.GetMeta().GetName(), v.GetMeta().GetName()),
+				}
 			}
 			v.RollbackTo = snapshot
 			txn.Put(v)
@@ -162,10 +168,12 @@ func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error
 		case record.ForSuspend(cp.View.State().Checkpoints.Get(now.GetRun().GetResume().GetCheckpointId())):
 			what, now.Run.Desired = "the machine stays suspended", argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 		case now.GetRun().GetResume().GetVerified():
-			what, now.Run.Resume, now.Run.Desired = "the machine was not started, and its disks were rolled back to the checkpoint", nil, argonv1.DesiredState_DESIRED_STATE_STOPPED
+			what, now.Run.Resume, now.Run.Desired = "the machine was not started, and its disks were rolled back to the checkpoint",
+				nil, argonv1.DesiredState_DESIRED_STATE_STOPPED
 			observation{state: stateStopping, reason: why.Error()}.apply(now, cp.ServerID, cp.Now())
 		default:
-			what, now.Run.Resume, now.Run.Desired = "the machine was not started or changed", nil, argonv1.DesiredState_DESIRED_STATE_STOPPED
+			what, now.Run.Resume, now.Run.Desired = "the machine was not started or changed", nil,
+				argonv1.DesiredState_DESIRED_STATE_STOPPED
 			observation{state: stateStopping, reason: why.Error()}.apply(now, cp.ServerID, cp.Now())
 		}
 		return nil
@@ -190,7 +198,9 @@ func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argon
 		return err
 	}
 	accel := driverAcceleration(c.GetPlatform().GetAcceleration())
-	g := newGuest(GuestID(id, epoch), cp.drivers.For(kindOf(accel)), guestSeen{epoch: epoch, acceleration: accel, phase: guestPhase{restored, c.GetMeta().GetId()}})
+	g := newGuest(GuestID(id, epoch), cp.drivers.For(kindOf(accel)), guestSeen{
+		epoch: epoch, acceleration: accel, phase: guestPhase{restored, c.GetMeta().GetId()},
+	})
 	spec, err := cp.launcher.spec(ctx, m, g)
 	defer closeDevices(spec.Networks...)
 	if err == nil {
@@ -238,7 +248,8 @@ func (cp *checkpoints) consume(ctx context.Context, m *argonv1.Machine, c *argon
 	for {
 		bounded, cancel := reconcile.WriteContext(ctx, cp.Store)
 		_, err := cp.Store.Machines.Update(bounded, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
-			if now.GetRun().GetResume() == nil && reconcile.AssignedTo(now, cp.ServerID) && now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() {
+			if now.GetRun().GetResume() == nil && reconcile.AssignedTo(now, cp.ServerID) &&
+				now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() {
 				return catalog.ErrUnchanged // An earlier attempt with an unknown outcome was committed.
 			}
 			if !cp.stillCurrent(now, m) {

@@ -20,11 +20,14 @@ func runOptionsOf(c *argonv1.Container) runopts.Options {
 	}
 	for _, t := range c.GetTmpfs() {
 		o.Tmpfs = append(o.Tmpfs, runopts.Tmpfs{
-			Path: t.GetPath(), Bytes: t.GetSizeBytes(), Mode: t.GetMode(), UID: t.GetUid(), GID: t.GetGid(), Exec: t.GetExec(), ReadOnly: t.GetReadOnly(),
+			Path: t.GetPath(), Bytes: t.GetSizeBytes(), Mode: t.GetMode(), UID: t.GetUid(), GID: t.GetGid(),
+			Exec: t.GetExec(), ReadOnly: t.GetReadOnly(),
 		})
 	}
 	for _, d := range c.GetDevices() {
-		o.Devices = append(o.Devices, runopts.Device{HostPath: d.GetHostPath(), Path: cmp.Or(d.GetPath(), d.GetHostPath()), ReadOnly: d.GetReadOnly()})
+		o.Devices = append(o.Devices, runopts.Device{
+			HostPath: d.GetHostPath(), Path: cmp.Or(d.GetPath(), d.GetHostPath()), ReadOnly: d.GetReadOnly(),
+		})
 	}
 	for _, l := range c.GetUlimits() { // -1 converts to runopts.Unlimited
 		o.Ulimits = append(o.Ulimits, runopts.Ulimit{Name: l.GetName(), Soft: uint64(l.GetSoft()), Hard: uint64(l.GetHard())})

@@ -110,7 +110,10 @@ func whyStopped(m *argonv1.Machine) string {
 }
 
 func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation {
-	o := observation{state: stateRunning, acceleration: g.acceleration, machineType: g.machineType, guest: g.info, limits: g.limits.detail, devices: g.hardware.detail, unhealthy: g.status.Unhealthy}
+	o := observation{
+		state: stateRunning, acceleration: g.acceleration, machineType: g.machineType, guest: g.info,
+		limits: g.limits.detail, devices: g.hardware.detail, unhealthy: g.status.Unhealthy,
+	}
 	o.diskSizes = g.hardware.reported
 	switch {
 	case record.ToSuspend(m):
@@ -165,8 +168,10 @@ func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) b
 	if record.GuestIn(o.state) && next.MachineType == "" {
 		next.MachineType = old.GetMachineType()
 	}
-	same := old.GetState() == next.State && old.GetUnhealthy() == o.unhealthy && old.GetServerId() == serverID && old.GetEpoch() == next.Epoch
-	if same && !markedLost && old.GetReason() == next.Reason && old.GetAcceleration() == next.Acceleration && proto.Equal(old.GetGuest(), next.Guest) &&
+	same := old.GetState() == next.State && old.GetUnhealthy() == o.unhealthy && old.GetServerId() == serverID &&
+		old.GetEpoch() == next.Epoch
+	if same && !markedLost && old.GetReason() == next.Reason && old.GetAcceleration() == next.Acceleration &&
+		proto.Equal(old.GetGuest(), next.Guest) &&
 		old.GetLimitsDetail() == o.limits && old.GetDevicesDetail() == o.devices && old.GetMachineType() == next.MachineType &&
 		old.GetCrashes() == o.crashes &&
 		old.GetLastFailure() == next.LastFailure && proto.Equal(old.GetPreparedImage(), o.prepared) &&
@@ -195,7 +200,8 @@ func statusEvent(m *argonv1.Machine, old *argonv1.MachineStatus, serverName stri
 	if now.GetState() == old.GetState() && now.GetEpoch() == old.GetEpoch() {
 		switch {
 		case now.GetUnhealthy() && (!old.GetUnhealthy() || old.GetReason() == "" && now.GetReason() != ""):
-			return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-unhealthy", cmp.Or(now.GetReason(), "health check is failing"))
+			return record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-unhealthy",
+				cmp.Or(now.GetReason(), "health check is failing"))
 		case old.GetUnhealthy() && !now.GetUnhealthy():
 			return record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-healthy", "healthy")
 		}

@@ -12,17 +12,22 @@ import (
 var (
 	subjectLabels = []string{"policy", "project", "kind", "name"}
 
-	backupLastSuccess = desc("argon_backup_last_success_timestamp_seconds", "Start time of a subject's last successful backup, or 0 if there is none.", subjectLabels...)
-	backupLastFailed  = desc("argon_backup_last_failed", "1 if a subject's last backup failed.", subjectLabels...)
-	backupDuration    = desc("argon_backup_last_duration_seconds", "Duration of a subject's last successful backup.", subjectLabels...)
-	backupRead        = desc("argon_backup_last_read_bytes", "Data that a subject's last successful backup read.", subjectLabels...)
-	backupUploaded    = desc("argon_backup_last_uploaded_bytes", "Size of the chunks that a subject's last successful backup uploaded.", subjectLabels...)
-	backupJobs        = desc("argon_backup_jobs", "Number of backup job records by type and state.", "type", "state")
-	backupUncovered   = desc("argon_backup_uncovered_subjects", "Number of workloads and standalone volumes that no active policy covers.")
-	targetDamaged     = desc("argon_backup_target_damaged_backups", "Number of backups in which verification has found damage.", "target")
-	targetStored      = desc("argon_backup_target_stored_bytes", "Size of all chunks in a target after the last prune.", "target")
+	backupLastSuccess = desc("argon_backup_last_success_timestamp_seconds",
+		"Start time of a subject's last successful backup, or 0 if there is none.", subjectLabels...)
+	backupLastFailed = desc("argon_backup_last_failed", "1 if a subject's last backup failed.", subjectLabels...)
+	backupDuration   = desc("argon_backup_last_duration_seconds", "Duration of a subject's last successful backup.", subjectLabels...)
+	backupRead       = desc("argon_backup_last_read_bytes", "Data that a subject's last successful backup read.", subjectLabels...)
+	backupUploaded   = desc("argon_backup_last_uploaded_bytes",
+		"Size of the chunks that a subject's last successful backup uploaded.", subjectLabels...)
+	backupJobs      = desc("argon_backup_jobs", "Number of backup job records by type and state.", "type", "state")
+	backupUncovered = desc("argon_backup_uncovered_subjects", "Number of workloads and standalone volumes that no active policy covers.")
+	targetDamaged   = desc("argon_backup_target_damaged_backups", "Number of backups in which verification has found damage.", "target")
+	targetStored    = desc("argon_backup_target_stored_bytes", "Size of all chunks in a target after the last prune.", "target")
 
-	backupDescs = []*prometheus.Desc{backupLastSuccess, backupLastFailed, backupDuration, backupRead, backupUploaded, backupJobs, backupUncovered, targetDamaged, targetStored}
+	backupDescs = []*prometheus.Desc{
+		backupLastSuccess, backupLastFailed, backupDuration, backupRead, backupUploaded, backupJobs, backupUncovered,
+		targetDamaged, targetStored,
+	}
 )
 
 // collectBackups reports the state of backups from the catalog. It does not contact any target.

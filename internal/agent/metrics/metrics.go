@@ -88,7 +88,8 @@ func (s *Server) RegisterLeader(state func() *catalog.State, warnings func() int
 
 var (
 	clusterWarnings = desc("argon_cluster_warnings", "Number of warnings in `argon status`. Exported only by the leader.")
-	failedLinks     = desc("argon_cluster_failed_links", "Number of servers that the leader reaches only on their other network. Exported only by the leader.", "network")
+	failedLinks     = desc("argon_cluster_failed_links",
+		"Number of servers that the leader reaches only on their other network. Exported only by the leader.", "network")
 )
 
 // leader is the collector of RegisterLeader.

@@ -28,28 +28,32 @@ type Parts struct {
 }
 
 var (
-	viewRevision     = desc("argon_catalog_revision", "Catalog revision of the server's view.")
-	viewBehind       = desc("argon_catalog_behind_seconds", "Time since the server last heard from the catalog. Up to 1 second is normal.")
-	agentSteps       = desc("argon_agent_steps", "Number of agent jobs that are running, or waiting to be retried after a failure.", "state")
+	viewRevision = desc("argon_catalog_revision", "Catalog revision of the server's view.")
+	viewBehind   = desc("argon_catalog_behind_seconds", "Time since the server last heard from the catalog. Up to 1 second is normal.")
+	agentSteps   = desc("argon_agent_steps",
+		"Number of agent jobs that are running, or waiting to be retried after a failure.", "state")
 	eventsWaiting    = desc("argon_events_waiting", "Number of events waiting to be written to the catalog.")
 	guests           = desc("argon_guests", "Number of guest processes on this server.")
 	machines         = desc("argon_machines", "Number of machines assigned to this server, by state.", "state")
 	appInstances     = desc("argon_app_instances", "Number of app instances assigned to this server, by state.", "state")
-	appInstanceState = desc("argon_app_instance_state", "1 for the current state of an app instance on this server.", "project", "app", "app_instance", "state")
-	machineState     = desc("argon_machine_state", "1 for the current state of a machine on this server.", "project", "machine", "state")
-	lapses           = desc("argon_lease_lapses_total", "Number of times that the server lost its lease and regained it.")
-	lapsedSeconds    = desc("argon_lease_lapsed_seconds_total", "Total time from losing the lease until the server's guests were resumed or killed.")
-	lapsedGuests     = desc("argon_lease_lapse_guests_total", "Number of guests that outlived a lease, by what happened to them.", "outcome")
-	frozenGuests     = desc("argon_guests_frozen", "Number of guests that are frozen because the server has no lease.")
-	diskProblem      = desc("argon_disk_unusable", "1 while a disk that holds the server's replicas is unusable.")
-	diskFree         = desc("argon_disk_free_bytes", "Free space on the server's disks, excluding failed and retired disks.")
-	diskSize         = desc("argon_disk_size_bytes", "Total size of the server's disks, excluding failed and retired disks.")
-	storeHealth      = desc("argon_store_health", "Health of a Ceph store: 0 unknown, 1 healthy, 2 degraded, 3 unavailable.", "store")
-	storeUsed        = desc("argon_store_used_bytes", "Data in a Ceph store, excluding redundant copies.", "store")
-	storeAvailable   = desc("argon_store_available_bytes", "Space left for data in a Ceph store.", "store")
-	shareUsed        = desc("argon_share_used_bytes", "Used space of a share that this server serves.", "project", "share")
-	shareSize        = desc("argon_share_size_bytes", "Size of the file system of a share that this server serves.", "project", "share")
-	shareFiles       = desc("argon_share_files", "Number of inodes in use in a share that this server serves.", "project", "share")
+	appInstanceState = desc("argon_app_instance_state",
+		"1 for the current state of an app instance on this server.", "project", "app", "app_instance", "state")
+	machineState  = desc("argon_machine_state", "1 for the current state of a machine on this server.", "project", "machine", "state")
+	lapses        = desc("argon_lease_lapses_total", "Number of times that the server lost its lease and regained it.")
+	lapsedSeconds = desc("argon_lease_lapsed_seconds_total",
+		"Total time from losing the lease until the server's guests were resumed or killed.")
+	lapsedGuests = desc("argon_lease_lapse_guests_total",
+		"Number of guests that outlived a lease, by what happened to them.", "outcome")
+	frozenGuests   = desc("argon_guests_frozen", "Number of guests that are frozen because the server has no lease.")
+	diskProblem    = desc("argon_disk_unusable", "1 while a disk that holds the server's replicas is unusable.")
+	diskFree       = desc("argon_disk_free_bytes", "Free space on the server's disks, excluding failed and retired disks.")
+	diskSize       = desc("argon_disk_size_bytes", "Total size of the server's disks, excluding failed and retired disks.")
+	storeHealth    = desc("argon_store_health", "Health of a Ceph store: 0 unknown, 1 healthy, 2 degraded, 3 unavailable.", "store")
+	storeUsed      = desc("argon_store_used_bytes", "Data in a Ceph store, excluding redundant copies.", "store")
+	storeAvailable = desc("argon_store_available_bytes", "Space left for data in a Ceph store.", "store")
+	shareUsed      = desc("argon_share_used_bytes", "Used space of a share that this server serves.", "project", "share")
+	shareSize      = desc("argon_share_size_bytes", "Size of the file system of a share that this server serves.", "project", "share")
+	shareFiles     = desc("argon_share_files", "Number of inodes in use in a share that this server serves.", "project", "share")
 )
 
 // Describe implements prometheus.Collector. It sends no descriptors, because the set of series

@@ -15,7 +15,8 @@ type Spoofing struct {
 	Read func() (map[string]uint64, error)
 }
 
-var spoofedPackets = desc("argon_workload_spoofed_packets_total", "Packets from the workload's NIC that anti-spoofing dropped.", "project", "workload", "mac")
+var spoofedPackets = desc("argon_workload_spoofed_packets_total",
+	"Packets from the workload's NIC that anti-spoofing dropped.", "project", "workload", "mac")
 
 // Describe implements prometheus.Collector. It sends no descriptors, because the set of series
 // changes.

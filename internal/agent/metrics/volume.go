@@ -111,11 +111,15 @@ func (v *Volume) Attach(a Attached) {
 }
 
 var (
-	volumeWaiting = desc("argon_volume_waiting", "1 while requests to the volume are waiting for replicas, disk space or a rollback.", "project", "volume")
+	volumeWaiting = desc("argon_volume_waiting",
+		"1 while requests to the volume are waiting for replicas, disk space or a rollback.", "project", "volume")
 	volumeWanted  = desc("argon_volume_replicas_desired", "Desired number of replicas of the volume.", "project", "volume")
 	volumeInSync  = desc("argon_volume_replicas_in_sync", "Number of replicas that have every acknowledged write.", "project", "volume")
-	volumeChanges = desc("argon_volume_in_sync_changes_total", "Number of replicas that entered or left the in-sync set since the volume was attached.", "project", "volume", "change")
-	volumeResync  = desc("argon_volume_resync_bytes_total", "Bytes copied to stale or new replicas since the volume was attached.", "project", "volume")
+	volumeChanges = desc("argon_volume_in_sync_changes_total",
+		"Number of replicas that entered or left the in-sync set since the volume was attached.", "project", "volume",
+		"change")
+	volumeResync = desc("argon_volume_resync_bytes_total",
+		"Bytes copied to stale or new replicas since the volume was attached.", "project", "volume")
 )
 
 func desc(name, help string, labels ...string) *prometheus.Desc {

@@ -253,7 +253,8 @@ func (n *Reconciler) applyChanges(st *catalog.State, c catalog.Changes) (list []
 			if rebuild {
 				continue
 			}
-			if change := (layout.Change{Old: n.state.Machines.Get(r.ID), New: st.Machines.Get(r.ID)}); layout.ChangedBy(n.list, n.serverID, change.Old, change.New) {
+			change := (layout.Change{Old: n.state.Machines.Get(r.ID), New: st.Machines.Get(r.ID)})
+			if layout.ChangedBy(n.list, n.serverID, change.Old, change.New) {
 				machines, concerned = append(machines, change), true
 			}
 		}

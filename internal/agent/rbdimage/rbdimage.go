@@ -41,7 +41,10 @@ func (r Reconciler) Plan(plan *reconcile.Plan, hasImage func(imageID string) boo
 func (r Reconciler) planVolume(plan *reconcile.Plan, v *argonv1.Volume, hasImage func(imageID string) bool) {
 	for _, i := range v.GetRbdImages() {
 		task, base := rbd.NextTask(v, i), i.GetBaseImageId()
-		job := reconcile.Job{Step: string(task), Cancelable: true, Run: func(ctx context.Context) error { return r.Images.Maintain(ctx, v, i) }}
+		job := reconcile.Job{
+			Step: string(task), Cancelable: true,
+			Run: func(ctx context.Context) error { return r.Images.Maintain(ctx, v, i) },
+		}
 		if task == rbd.TaskCreate && base != "" && !hasImage(base) {
 			job.Step, job.Run = "fetch image", func(ctx context.Context) error { return r.RequestImage(ctx, base) }
 		}

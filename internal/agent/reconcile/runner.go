@@ -29,7 +29,10 @@ type Runner struct {
 
 // NewRunner returns a Runner with no jobs.
 func NewRunner(env Env) *Runner {
-	return &Runner{env: env, wake: make(chan struct{}, 1), running: map[string]*Job{}, failed: map[string]retry{}, passed: make(chan struct{})}
+	return &Runner{
+		env: env, wake: make(chan struct{}, 1), running: map[string]*Job{}, failed: map[string]retry{},
+		passed: make(chan struct{}),
+	}
 }
 
 // Job is one reconciliation step for one object. Two jobs with the same key never run concurrently.

@@ -44,12 +44,16 @@ func (p *Pass) planDisk() {
 	}
 	for _, d := range p.own.GetDisks() {
 		if d.GetLeaving() && d.GetName() != "" && !anyReplicaOn(p.plan.State, rc.ServerID, d.GetName()) {
-			p.plan.Add("disk/"+d.GetName(), reconcile.Job{Step: "retire", Run: func(context.Context) error { return rc.retireDisk(d.GetName()) }})
+			p.plan.Add("disk/"+d.GetName(), reconcile.Job{
+				Step: "retire", Run: func(context.Context) error { return rc.retireDisk(d.GetName()) },
+			})
 		}
 	}
 	for l := range rc.disk.leftovers {
 		if record.DiskHealthy(record.Disk(p.own, l.Disk)) {
-			p.plan.Add(fmt.Sprintf("leftover/%s/%d", l.VolumeID, l.ReplicaID), reconcile.Job{Step: "delete", Run: func(context.Context) error { return rc.removeLeftover(l) }})
+			p.plan.Add(fmt.Sprintf("leftover/%s/%d", l.VolumeID, l.ReplicaID), reconcile.Job{
+				Step: "delete", Run: func(context.Context) error { return rc.removeLeftover(l) },
+			})
 		}
 	}
 }
@@ -149,7 +153,8 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 	for _, d := range is.GetDisks() {
 		switch before := record.Disk(was, record.DiskName(d)); {
 		case record.DiskHealthy(before) && !record.DiskHealthy(d):
-			emit(d, argonv1.Severity_SEVERITY_ERROR, "disk-failed", "is no longer used: "+d.GetProblem()+"; its replicas are being rebuilt elsewhere")
+			emit(d, argonv1.Severity_SEVERITY_ERROR, "disk-failed",
+				"is no longer used: "+d.GetProblem()+"; its replicas are being rebuilt elsewhere")
 		case !record.DiskHealthy(before) && record.DiskHealthy(d):
 			emit(d, argonv1.Severity_SEVERITY_INFO, "disk-repaired", "has recovered")
 		case before == nil && d.GetName() != "":
@@ -160,7 +165,8 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 		switch n := unrecorded[d.GetName()]; {
 		case record.Disk(is, record.DiskName(d)) != nil:
 		case n > 0:
-			emit(d, argonv1.Severity_SEVERITY_WARNING, "disk-removed", fmt.Sprintf("is no longer used, but still holds replicas that the catalog does not know (%d): keep it if that data is needed", n))
+			emit(d, argonv1.Severity_SEVERITY_WARNING, "disk-removed",
+				fmt.Sprintf("is no longer used, but still holds replicas that the catalog does not know (%d): keep it if that data is needed", n))
 		default:
 			emit(d, argonv1.Severity_SEVERITY_INFO, "disk-removed", "is no longer used and can be pulled")
 		}

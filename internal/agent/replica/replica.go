@@ -188,7 +188,10 @@ func (p *Pass) addReplica(step replicaStep, v *argonv1.Volume, r *argonv1.Replic
 
 func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, behind bool) error {
 	volumeID, replicaID := v.GetMeta().GetId(), r.GetId()
-	req := device.ReplicaSpec{Store: driver.ReplicaEngine(v), VolumeID: volumeID, ReplicaID: replicaID, Disk: record.DiskOf(r), SizeBytes: v.GetSizeBytes(), Behind: behind}
+	req := device.ReplicaSpec{
+		Store: driver.ReplicaEngine(v), VolumeID: volumeID, ReplicaID: replicaID, Disk: record.DiskOf(r),
+		SizeBytes: v.GetSizeBytes(), Behind: behind,
+	}
 	if !behind {
 		req.Base = record.ReplicaBase(v)
 	}
@@ -279,7 +282,8 @@ func (rc *Reconciler) markMissing(ctx context.Context, v *argonv1.Volume, missin
 	if err != nil {
 		return fmt.Errorf("mark replica %d as missing in the catalog: %w", missing.GetId(), err)
 	}
-	rc.Emit(ctx, record.VolumeEvent(v, argonv1.Severity_SEVERITY_WARNING, "replica-missing", fmt.Sprintf("replica %d: %s", missing.GetId(), why)))
+	rc.Emit(ctx, record.VolumeEvent(v, argonv1.Severity_SEVERITY_WARNING, "replica-missing",
+		fmt.Sprintf("replica %d: %s", missing.GetId(), why)))
 	return nil
 }
 
@@ -310,7 +314,9 @@ func (rc *Reconciler) removeFromRecord(ctx context.Context, v *argonv1.Volume, r
 }
 
 // updateReplica changes this server's replica in the volume's record.
-func (rc *Reconciler) updateReplica(ctx context.Context, v *argonv1.Volume, replicaID uint32, change func(*argonv1.Volume, *argonv1.Replica) error) (*argonv1.Volume, error) {
+func (rc *Reconciler) updateReplica(
+	ctx context.Context, v *argonv1.Volume, replicaID uint32, change func(*argonv1.Volume, *argonv1.Replica) error,
+) (*argonv1.Volume, error) {
 	v, err := rc.Store.Volumes.Update(ctx, v.GetMeta().GetId(), func(v *argonv1.Volume) error {
 		for _, r := range v.GetReplicas() {
 			if r.GetId() == replicaID && r.GetServerId() == rc.ServerID {

@@ -70,7 +70,9 @@ func (rc *Reconciler) updateFill(server *argonv1.Server, u *argonv1.Usage) (even
 	before := rc.disk.fill
 	rc.disk.usage, rc.disk.fill = u, map[string]fill{}
 	for _, d := range u.GetDisks() {
-		name, one := d.GetName(), &argonv1.Usage{FreeBytes: d.GetFreeBytes(), TotalBytes: d.GetTotalBytes(), ReserveBytes: u.GetReserveBytes()}
+		name, one := d.GetName(), &argonv1.Usage{
+			FreeBytes: d.GetFreeBytes(), TotalBytes: d.GetTotalBytes(), ReserveBytes: u.GetReserveBytes(),
+		}
 		rc.disk.fill[name] = fillOf(one, placement.Reserve(d.GetTotalBytes()), before[name])
 		if e := fillEvent(server, name, before[name], rc.disk.fill[name], humanize.IBytes(d.GetFreeBytes())); e != nil {
 			events = append(events, e)
@@ -82,7 +84,8 @@ func (rc *Reconciler) updateFill(server *argonv1.Server, u *argonv1.Usage) (even
 // shouldReport reports whether new usage should be written to the catalog. A change of more than
 // 0.5% is reported immediately, and any other change within maxReportDelay.
 func shouldReport(known, now *argonv1.Usage) bool {
-	if known == nil || len(known.GetReplicas()) != len(now.GetReplicas()) || !slices.EqualFunc(known.GetShares(), now.GetShares(), similarShareUsage) {
+	if known == nil || len(known.GetReplicas()) != len(now.GetReplicas()) ||
+		!slices.EqualFunc(known.GetShares(), now.GetShares(), similarShareUsage) {
 		return true
 	}
 	// The clock may have been set back between the measurements.
@@ -91,7 +94,8 @@ func shouldReport(known, now *argonv1.Usage) bool {
 		same.Measured = known.GetMeasured()
 		return !proto.Equal(known, same)
 	}
-	if now.GetMeasured().AsTime().Sub(known.GetMeasured().AsTime()) >= workloadReportInterval && cpuUsageChanged(known.GetWorkloads(), now.GetWorkloads()) {
+	if now.GetMeasured().AsTime().Sub(known.GetMeasured().AsTime()) >= workloadReportInterval &&
+		cpuUsageChanged(known.GetWorkloads(), now.GetWorkloads()) {
 		return true
 	}
 	for i, r := range now.GetReplicas() {
@@ -171,10 +175,12 @@ func fillEvent(s *argonv1.Server, disk string, before, now fill, free string) *a
 		return nil
 	case now == fillFull:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_ERROR, "disk-full"
-		e.Message = fmt.Sprintf("disk %s is almost full (%s free) and writes will block soon; remove snapshots or volumes, or add disk space", disk, free)
+		e.Message = fmt.Sprintf("disk %s is almost full (%s free) and writes will block soon; remove snapshots or volumes, or add disk space",
+			disk, free)
 	case now == fillLow && before != fillFull:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_WARNING, "disk-low"
-		e.Message = fmt.Sprintf("disk %s has %s free, less than its reserve, and gets no new replicas; remove snapshots or volumes, or add disk space", disk, free)
+		e.Message = fmt.Sprintf("disk %s has %s free, less than its reserve, and gets no new replicas; remove snapshots or volumes, or add disk space",
+			disk, free)
 	case now == fillOK:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "disk-space-recovered"
 		e.Message = fmt.Sprintf("disk %s has %s free again", disk, free)

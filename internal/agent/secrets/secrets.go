@@ -84,7 +84,8 @@ func (m *Manager) Run(ctx context.Context) error {
 		if c := goal.cluster; c.GetSecretKeyId() == "" || goal != followed {
 			if err := m.syncSecretKeys(ctx, goal); err != nil {
 				if failures++; failures == 1 {
-					m.log.Warn("cannot update the secret encryption keys; retrying", "key", c.GetSecretKeyId(), "next", c.GetNextSecretKeyId(), "err", err)
+					m.log.Warn("cannot update the secret encryption keys; retrying",
+						"key", c.GetSecretKeyId(), "next", c.GetNextSecretKeyId(), "err", err)
 				}
 				if err := keyPauses.Wait(ctx, failures); err != nil {
 					return err
@@ -224,7 +225,9 @@ func (m *Manager) Resolve(ctx context.Context, of *argonv1.Machine) (f Resolved,
 func (m *Manager) secretValue(ctx context.Context, of *argonv1.Machine, use *argonv1.SecretRef) ([]byte, error) {
 	st := m.view.State()
 	if record.Confined(st.Servers.Get(m.serverID)) {
-		return m.fetchSecretValue(ctx, st, &argonv1.FetchSecretValueRequest{MachineId: of.GetMeta().GetId(), Name: use.GetName(), Version: use.GetVersion()})
+		return m.fetchSecretValue(ctx, st, &argonv1.FetchSecretValueRequest{
+			MachineId: of.GetMeta().GetId(), Name: use.GetName(), Version: use.GetVersion(),
+		})
 	}
 	s := catalog.NamedIn(&st.Secrets, of.GetMeta().GetProject(), use.GetName())
 	if s == nil {

@@ -155,7 +155,8 @@ func directoryEvent(s *argonv1.Server, was, is string) *argonv1.Event {
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_ERROR, "directory-full"
 		e.Message = is + ": the catalog is using its reserved space; free some disk space"
 	case was != "" && is == "":
-		e.Severity, e.Reason, e.Message = argonv1.Severity_SEVERITY_INFO, "directory-space-recovered", "the data directory's file system has free space again"
+		e.Severity, e.Reason, e.Message = argonv1.Severity_SEVERITY_INFO, "directory-space-recovered",
+			"the data directory's file system has free space again"
 	default:
 		return nil
 	}

@@ -96,7 +96,8 @@ func (c *Coordinator) beginClusterShutdown(ctx context.Context) error {
 		return fmt.Errorf("update the cluster record: %w", err)
 	}
 	if first {
-		c.Emit(ctx, clustershutdown.Event(cluster, "cluster-shutdown-started", "all servers are stopping; stopping all workloads by priority"))
+		c.Emit(ctx, clustershutdown.Event(cluster, "cluster-shutdown-started",
+			"all servers are stopping; stopping all workloads by priority"))
 	}
 	return nil
 }

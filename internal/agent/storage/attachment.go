@@ -32,10 +32,14 @@ type attachment struct {
 
 // serveNBD exports an attachment over NBD and, on success, takes ownership of the attachment. The
 // hangUp argument is passed on as nbd.Options.HangUp.
-func serveNBD(m volume.Attachment, disk hypervisor.Disk, hangUp bool, ln net.Listener, stats *metrics.Volume, forget func(), log *slog.Logger) (*attachment, error) {
+func serveNBD(
+	m volume.Attachment, disk hypervisor.Disk, hangUp bool, ln net.Listener, stats *metrics.Volume, forget func(),
+	log *slog.Logger,
+) (*attachment, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	server, err := nbd.Serve(ctx, nbd.Options{
-		Listener: ln, Device: m, Export: disk.Export, HangUp: hangUp, ObserveLatency: stats.Took, ObserveRead: stats.Read, ObserveWrite: stats.Wrote, Log: log.With("volume", disk.Export),
+		Listener: ln, Device: m, Export: disk.Export, HangUp: hangUp, ObserveLatency: stats.Took,
+		ObserveRead: stats.Read, ObserveWrite: stats.Wrote, Log: log.With("volume", disk.Export),
 	})
 	if err != nil {
 		stop()

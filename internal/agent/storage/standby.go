@@ -43,7 +43,8 @@ func (v *Volumes) StandBy(ctx context.Context, volumeID, machineID string, size 
 	serving, stop := context.WithCancel(context.Background())
 	s.stopNBD = stop
 	s.nbd, err = nbd.Serve(serving, nbd.Options{
-		Listener: ln, Device: s.device, Export: volumeID, ObserveLatency: shown.Took, ObserveRead: shown.Read, ObserveWrite: shown.Wrote, Log: v.log.With("volume", volumeID),
+		Listener: ln, Device: s.device, Export: volumeID, ObserveLatency: shown.Took, ObserveRead: shown.Read,
+		ObserveWrite: shown.Wrote, Log: v.log.With("volume", volumeID),
 	})
 	if err != nil {
 		stop()

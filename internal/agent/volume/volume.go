@@ -124,7 +124,10 @@ func releasedByGuest(st *catalog.State, volumeID, machineID string, guests map[s
 
 // nextForVolume returns the next step for a volume on this server. The string result describes
 // anything that prevents attaching the volume.
-func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen, want demand, guests map[string]bool, allowed bool) (step volumeStep, why string) {
+func nextForVolume(
+	st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen, want demand, guests map[string]bool,
+	allowed bool,
+) (step volumeStep, why string) {
 	have := seen.attached
 	switch {
 	case have.use != unused && seen.ended:
@@ -136,7 +139,8 @@ func nextForVolume(st *catalog.State, v *argonv1.Volume, serverID string, seen v
 		return stepClearAttachment, ""
 	case have.use == forMaintenance && want.use == forConnection:
 		return stepNone, "" // The attachment is reused: the catalog records both kinds alike, as attachments without a machine.
-	case have.use == forArrival && hasKey(guests, have.machineID) && want.use == unused && !releasedByGuest(st, v.GetMeta().GetId(), have.machineID, guests):
+	case have.use == forArrival && hasKey(guests, have.machineID) && want.use == unused &&
+		!releasedByGuest(st, v.GetMeta().GetId(), have.machineID, guests):
 		return stepNone, "" // The guest must be killed first.
 	case have.use != unused && !adoptsStandby(have, want) && (want.use != have.use || want.machineID != have.machineID):
 		return detach, ""

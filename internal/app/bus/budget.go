@@ -123,7 +123,8 @@ func (q quota) checkStored(usage *server.AccountDetail) error {
 		}
 	}
 	if entries > uint64(q.subjects) {
-		return fmt.Errorf("an app may store at most %d distinct subjects on this bus; purge or delete streams, or give the bus more memory", q.subjects)
+		return fmt.Errorf("an app may store at most %d distinct subjects on this bus; purge or delete streams, or give the bus more memory",
+			q.subjects)
 	}
 	return nil
 }

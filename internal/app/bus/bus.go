@@ -178,8 +178,9 @@ func (b *bus) options(links []*server.RemoteLeafOpts) *server.Options {
 	return &server.Options{
 		ServerName: b.Name, DontListen: true, NoSigs: true, NoLog: true, CustomClientAuthentication: guardAuth{b},
 		HTTPHost: "127.0.0.1", HTTPPort: b.HealthPort,
-		TrustedOperators: []*jwt.OperatorClaims{jwt.NewOperatorClaims(b.accounts.trusted)}, AccountResolver: b.accounts, SystemAccount: b.system,
-		JetStream: true, JetStreamDomain: b.Name, StoreDir: b.Dir, JetStreamMaxStore: b.capacity, SyncAlways: true,
+		TrustedOperators: []*jwt.OperatorClaims{jwt.NewOperatorClaims(b.accounts.trusted)}, AccountResolver: b.accounts,
+		SystemAccount: b.system,
+		JetStream:     true, JetStreamDomain: b.Name, StoreDir: b.Dir, JetStreamMaxStore: b.capacity, SyncAlways: true,
 		// This limit affects only messages that the bus sends to its own streams, because the
 		// per-account relays (gates) keep client traffic below it.
 		StreamMaxBufferedSize: 2 * maxQueuedBytes,

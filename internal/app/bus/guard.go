@@ -39,7 +39,9 @@ const (
 // a validator (see guard). Only the system account needs the mappings, because every JetStream API
 // request passes through that account. This includes the requests of stream mirrors and sources.
 func divertDefinitions(system *jwt.AccountClaims) {
-	for _, api := range []string{"STREAM.CREATE.>", "STREAM.UPDATE.>", "STREAM.RESTORE.>", "CONSUMER.CREATE.>", "CONSUMER.DURABLE.CREATE.>"} {
+	for _, api := range []string{
+		"STREAM.CREATE.>", "STREAM.UPDATE.>", "STREAM.RESTORE.>", "CONSUMER.CREATE.>", "CONSUMER.DURABLE.CREATE.>",
+	} {
 		system.AddMapping(jwt.Subject(apiPrefix+api), jwt.WeightedMapping{Subject: jwt.Subject(uncheckedPrefix + api)})
 	}
 	system.AddMapping(checkedPrefix+">", jwt.WeightedMapping{Subject: apiPrefix + ">"})
@@ -91,7 +93,8 @@ func (g *guard) run(ctx context.Context, ready func()) error {
 	if _, err := g.input.ReadString('\n'); err != nil { // Skip the INFO line with which a NATS server greets each client.
 		return err
 	}
-	const hello = `CONNECT {"verbose":false,"pedantic":false,"headers":true}` + "\r\nSUB " + uncheckedPrefix + "> 1\r\nSUB " + responsePrefix + "> 2\r\nPING\r\n"
+	const hello = `CONNECT {"verbose":false,"pedantic":false,"headers":true}` + "\r\nSUB " + uncheckedPrefix +
+		"> 1\r\nSUB " + responsePrefix + "> 2\r\nPING\r\n"
 	for _, err = io.WriteString(conn, hello); err == nil; {
 		err = g.next(ready)
 	}
@@ -215,7 +218,8 @@ func (g *guard) publish(m message) (err error) {
 	case len(m.header) == 0:
 		_, err = fmt.Fprintf(g.conn, "PUB %s %s %d\r\n%s\r\n", m.subject, m.reply, len(m.body), m.body)
 	default:
-		_, err = fmt.Fprintf(g.conn, "HPUB %s %s %d %d\r\n%s%s\r\n", m.subject, m.reply, len(m.header), len(m.header)+len(m.body), m.header, m.body)
+		_, err = fmt.Fprintf(g.conn, "HPUB %s %s %d %d\r\n%s%s\r\n",
+			m.subject, m.reply, len(m.header), len(m.header)+len(m.body), m.header, m.body)
 	}
 	return err
 }

@@ -49,7 +49,10 @@ func quotaFor(memory, storageBytes int64) quota {
 	if memory != math.MaxInt64 { // MaxInt64 means that no limit is set
 		units = max(1, int(memory/memoryUnit))
 	}
-	return quota{units * streamsPerUnit, units * consumersPerUnit, units * subjectsPerUnit, units * idBytesPerUnit, units * outputBytesPerUnit, uint64(storageBytes)}
+	return quota{
+		units * streamsPerUnit, units * consumersPerUnit, units * subjectsPerUnit, units * idBytesPerUnit,
+		units * outputBytesPerUnit, uint64(storageBytes),
+	}
 }
 
 // definition identifies the stream or consumer that a request creates or updates.
@@ -88,7 +91,8 @@ func checkStream(config server.StreamConfig) error {
 		return errAckPending
 	}
 	for _, subject := range config.Subjects {
-		if config.NoAck && server.SubjectsCollide(subject, "$JS.>") || strings.HasPrefix(subject, "$JS.") || strings.HasPrefix(subject, "$JSC.") {
+		if config.NoAck && server.SubjectsCollide(subject, "$JS.>") || strings.HasPrefix(subject, "$JS.") ||
+			strings.HasPrefix(subject, "$JSC.") {
 			return fmt.Errorf("subject %q overlaps with JetStream's own subjects", subject)
 		}
 	}

@@ -200,7 +200,8 @@ func probeHTTP(ctx context.Context, at, path string) error {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	if _, err := fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: argon\r\nConnection: close\r\n\r\n", page.RequestURI(), at); err != nil {
+	if _, err := fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: argon\r\nConnection: close\r\n\r\n",
+		page.RequestURI(), at); err != nil {
 		return err
 	}
 	line, err := bufio.NewReaderSize(io.LimitReader(conn, maxStatusLine), maxStatusLine).ReadString('\n')

@@ -173,9 +173,11 @@ func contextUntil(done <-chan struct{}) context.Context {
 func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spec {
 	is := container.Spec{
 		ID: s.ID, Root: image.Root, LargeIDs: image.LargeIDs, Args: argsOf(s.Container, image),
-		Env:     slices.Concat(image.Config.Env, service.Environment, s.Container.Environment),
-		WorkDir: filepath.Join("/", cmp.Or(s.Container.WorkDir, image.Config.WorkingDir)), User: cmp.Or(s.Container.User, image.Config.User),
-		Hostname: s.Name, ReadOnly: s.Container.ReadOnly, Terminal: s.Container.Terminal, StopSignal: cmp.Or(s.Container.StopSignal, image.Config.StopSignal),
+		Env:      slices.Concat(image.Config.Env, service.Environment, s.Container.Environment),
+		WorkDir:  filepath.Join("/", cmp.Or(s.Container.WorkDir, image.Config.WorkingDir)),
+		User:     cmp.Or(s.Container.User, image.Config.User),
+		Hostname: s.Name, ReadOnly: s.Container.ReadOnly, Terminal: s.Container.Terminal,
+		StopSignal: cmp.Or(s.Container.StopSignal, image.Config.StopSignal),
 		LayerBytes: s.Container.LayerBytes, PidsLimit: s.Container.PidsLimit, Options: s.Container.Options, FileServer: service.FileServer,
 		Limits: cgroup.Limits{CPUPercent: s.Limits.CPUPercent, CPUWeight: s.Limits.CPUWeight, MemoryBytes: uint64(s.MemoryBytes)},
 		Mounts: slices.Concat([]container.Mount{{Source: service.Dir, Target: service.Path, ReadOnly: true}}, service.Mounts),
@@ -196,7 +198,10 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 	for _, m := range s.Container.Mounts {
 		if m.Disk < len(s.Disks) {
 			d := s.Disks[m.Disk]
-			is.Mounts = append(is.Mounts, container.Mount{Source: d.Socket, Target: m.Path, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, NoCopy: m.NoCopy, SubPath: m.SubPath})
+			is.Mounts = append(is.Mounts, container.Mount{
+				Source: d.Socket, Target: m.Path, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, NoCopy: m.NoCopy,
+				SubPath: m.SubPath,
+			})
 		}
 	}
 	return is

@@ -42,10 +42,11 @@ func (g *gateway) open() (http.Handler, error) {
 		return nil, fmt.Errorf("connect to the instance's services socket: %w", err)
 	}
 	// These options match etcd's own gateway.
-	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, &runtime.HTTPBodyMarshaler{Marshaler: boundedJSON{&runtime.JSONPb{
-		MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
-		UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
-	}}}))
+	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard,
+		&runtime.HTTPBodyMarshaler{Marshaler: boundedJSON{&runtime.JSONPb{
+			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
+			UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
+		}}}))
 	for _, register := range []func(context.Context, *runtime.ServeMux, *grpc.ClientConn) error{
 		etcdgw.RegisterKVHandler, etcdgw.RegisterWatchHandler, etcdgw.RegisterLeaseHandler,
 		etcdgw.RegisterClusterHandler, etcdgw.RegisterMaintenanceHandler,
@@ -78,5 +79,7 @@ func (s *service) serveGateway(w http.ResponseWriter, r *http.Request) {
 
 // serveVersion serves /version, which some clients use to choose an etcd API.
 func serveVersion(w http.ResponseWriter) {
-	reply(w, http.StatusOK, version.Versions{Server: version.Version, Cluster: version.APIVersion + ".0", Storage: version.APIVersion + ".0"})
+	reply(w, http.StatusOK, version.Versions{
+		Server: version.Version, Cluster: version.APIVersion + ".0", Storage: version.APIVersion + ".0",
+	})
 }

@@ -179,7 +179,10 @@ func (d *backend) applyIfMatch(r *http.Request, key string, op clientv3.Op) (*cl
 		return res, err
 	}
 	if kvs := res.Responses[0].GetResponseRange().GetKvs(); len(kvs) > 0 {
-		return nil, httpError{http.StatusPreconditionFailed, fmt.Sprintf("precondition failed: key %s is at revision %d", key, kvs[0].ModRevision)}
+		return nil, httpError{
+			http.StatusPreconditionFailed,
+			fmt.Sprintf("precondition failed: key %s is at revision %d", key, kvs[0].ModRevision),
+		}
 	}
 	return nil, httpError{http.StatusPreconditionFailed, fmt.Sprintf("key %s not found", key)}
 }

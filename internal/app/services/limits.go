@@ -46,9 +46,14 @@ const (
 )
 
 var (
-	errTooManyRequests = httpError{http.StatusTooManyRequests, fmt.Sprintf("too many requests in progress (limit: %d per container)", MaxRequests)}
-	errTooMuchInput    = httpError{http.StatusTooManyRequests, fmt.Sprintf("too much request data in progress (limit: %d MiB per container)", MaxInputBytes>>20)}
-	errCompressed      = httpError{http.StatusUnsupportedMediaType, "compressed gRPC messages are not supported"}
+	errTooManyRequests = httpError{
+		http.StatusTooManyRequests, fmt.Sprintf("too many requests in progress (limit: %d per container)", MaxRequests),
+	}
+	errTooMuchInput = httpError{
+		http.StatusTooManyRequests,
+		fmt.Sprintf("too much request data in progress (limit: %d MiB per container)", MaxInputBytes>>20),
+	}
+	errCompressed = httpError{http.StatusUnsupportedMediaType, "compressed gRPC messages are not supported"}
 )
 
 // limitListener rejects connections beyond MaxConnections.

@@ -141,7 +141,8 @@ func (d *backend) await(ctx context.Context, prefix, key string, number int64, t
 	}
 	defer cancel()
 	for {
-		before, err := d.internal.Get(ctx, prefix, append(clientv3.WithLastCreate(), clientv3.WithMaxCreateRev(number-1), clientv3.WithKeysOnly())...)
+		before, err := d.internal.Get(ctx, prefix,
+			append(clientv3.WithLastCreate(), clientv3.WithMaxCreateRev(number-1), clientv3.WithKeysOnly())...)
 		if err != nil {
 			return err
 		}

@@ -192,7 +192,8 @@ func (d *backend) tryTake(ctx context.Context, q queue, l *session) (*task, int6
 		}
 		mine := catalog.NewID()
 		res, err := d.internal.Txn(ctx).
-			If(clientv3.Compare(clientv3.CreateRevision(q.task(id)), "!=", 0), clientv3.Compare(clientv3.CreateRevision(q.claimKey(id)), "=", 0)).
+			If(clientv3.Compare(clientv3.CreateRevision(q.task(id)), "!=", 0),
+				clientv3.Compare(clientv3.CreateRevision(q.claimKey(id)), "=", 0)).
 			Then(clientv3.OpPut(q.claimKey(id), mine, clientv3.WithLease(l.lease)), clientv3.OpGet(q.task(id))).
 			Commit()
 		if err != nil {
@@ -270,7 +271,10 @@ func (d *backend) completeTask(w http.ResponseWriter, r *http.Request, q queue, 
 }
 
 func claimLostError(q queue, id string) error {
-	return httpError{http.StatusConflict, fmt.Sprintf("task %s of %s is no longer claimed by this worker: the claim expired or the task is complete", id, q.path)}
+	return httpError{
+		http.StatusConflict, fmt.Sprintf("task %s of %s is no longer claimed by this worker: the claim expired or the task is complete",
+			id, q.path),
+	}
 }
 
 func numberOf(r *http.Request) (int64, error) {
@@ -316,7 +320,8 @@ func (d *backend) getResult(w http.ResponseWriter, r *http.Request, q queue, id 
 	waiting, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	for {
-		res, err := d.internal.Txn(r.Context()).Then(clientv3.OpGet(q.result(id)), clientv3.OpGet(q.task(id), clientv3.WithCountOnly())).Commit()
+		res, err := d.internal.Txn(r.Context()).Then(clientv3.OpGet(q.result(id)),
+			clientv3.OpGet(q.task(id), clientv3.WithCountOnly())).Commit()
 		if err != nil {
 			return err
 		}

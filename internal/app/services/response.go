@@ -161,7 +161,10 @@ func atMost(d time.Duration) string {
 
 // wrongMethod returns an error that lists the allowed methods.
 func wrongMethod(r *http.Request, allowed ...string) error {
-	return httpError{http.StatusMethodNotAllowed, fmt.Sprintf("%s %s: method not allowed; use %s", r.Method, r.URL.Path, strings.Join(allowed, ", "))}
+	return httpError{
+		http.StatusMethodNotAllowed,
+		fmt.Sprintf("%s %s: method not allowed; use %s", r.Method, r.URL.Path, strings.Join(allowed, ", ")),
+	}
 }
 
 // checkName validates the name of a lock or queue.

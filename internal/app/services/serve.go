@@ -50,7 +50,9 @@ func (c *Server) Serve(ctx context.Context, ln net.Listener, who Instance) error
 	protocols.SetUnencryptedHTTP2(true)
 	server := &http.Server{
 		Handler: &limiter{next: s}, Protocols: &protocols, MaxHeaderBytes: maxHeaderBytes,
-		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, MaxReadFrameSize: minFrameBytes, MaxReceiveBufferPerConnection: receiveWindow},
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams: maxStreams, MaxReadFrameSize: minFrameBytes, MaxReceiveBufferPerConnection: receiveWindow,
+		},
 		ReadHeaderTimeout: headerTimeout,
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		ErrorLog:          log.New(debugLogWriter{c.Log}, "", 0),
@@ -204,5 +206,8 @@ func (s *service) about() any {
 		member
 		Copies int      `json:"instances"`
 		Paths  []string `json:"paths"`
-	}{s.instance.App, s.instance.member(), s.instance.Instances, []string{"/kv/KEY", "/lock/NAME", "/leader", "/members", "/queue/NAME", "/jobs/NAME"}}
+	}{
+		s.instance.App, s.instance.member(), s.instance.Instances,
+		[]string{"/kv/KEY", "/lock/NAME", "/leader", "/members", "/queue/NAME", "/jobs/NAME"},
+	}
 }

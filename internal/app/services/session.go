@@ -90,7 +90,8 @@ func (d *backend) maintainSession() {
 	for logged := false; d.running.Err() == nil; {
 		l, until, err := d.openSession(d.running)
 		if err != nil && !logged && d.running.Err() == nil {
-			d.server.Log.Warn("failed to add an instance to its app's member list; retrying", "app", d.instance.App, "instance", d.instance.Index, "err", err)
+			d.server.Log.Warn("failed to add an instance to its app's member list; retrying",
+				"app", d.instance.App, "instance", d.instance.Index, "err", err)
 		}
 		if logged = err != nil; err != nil {
 			_ = backoff.Sleep(d.running, retryPause)

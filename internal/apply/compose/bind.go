@@ -102,7 +102,8 @@ func (c *converter) mountDirectory(name string, writable bool, files int, mounts
 	volume := hashedName(c.project.Name+"_"+filepath.Base(name), c.project.Name+" "+name)
 	replacement := c.mountStorage(storage{origin: name, name: volume, noCopy: files > 0}, mounts)
 	if files > 0 {
-		replacement += ", with read-only copies of " + english.Plural(files, "local file", "") + " to which writes will fail: add :ro if the service only reads them"
+		replacement += ", with read-only copies of " + english.Plural(files, "local file", "") +
+			" to which writes will fail: add :ro if the service only reads them"
 	}
 	c.warn(mounts[0].key(), "%s is replaced by the %s", name, replacement)
 }
@@ -156,7 +157,8 @@ func (c *converter) warnNestedBinds(mounts []mount) {
 		for _, outer := range mounts {
 			nested := inner.Source != outer.Source && filetree.Within(inner.Source, outer.Source)
 			if nested && !(inner.ReadOnly && outer.ReadOnly) {
-				c.warn(inner.key(), "%s and %s are stored separately, so writes to one do not appear in the other", c.bindName(inner), c.bindName(outer))
+				c.warn(inner.key(), "%s and %s are stored separately, so writes to one do not appear in the other",
+					c.bindName(inner), c.bindName(outer))
 			}
 		}
 	}

@@ -154,8 +154,10 @@ func (c *converter) labels(key string, sets ...types.Labels) map[string]string {
 	meta := &argonv1.Meta{Labels: map[string]string{}}
 	for _, set := range sets {
 		for _, name := range slices.Sorted(maps.Keys(set)) {
-			if len(meta.GetLabels()) >= resource.MaxLabels-reserved || resource.SetLabels("", meta, map[string]string{name: set[name]}, nil) != nil {
-				c.warn(key+".labels", "%s is ignored, because it is invalid, too long, or beyond the first %d labels", name, resource.MaxLabels-reserved)
+			if len(meta.GetLabels()) >= resource.MaxLabels-reserved ||
+				resource.SetLabels("", meta, map[string]string{name: set[name]}, nil) != nil {
+				c.warn(key+".labels", "%s is ignored, because it is invalid, too long, or beyond the first %d labels",
+					name, resource.MaxLabels-reserved)
 			}
 		}
 	}

@@ -101,7 +101,9 @@ func (s *service) setResources() {
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Ulimits)) {
 		u := s.Ulimits[name]
-		c.Ulimits = append(c.Ulimits, &argonv1.Ulimit{Name: name, Soft: int64(cmp.Or(u.Single, u.Soft)), Hard: int64(cmp.Or(u.Single, u.Hard))})
+		c.Ulimits = append(c.Ulimits, &argonv1.Ulimit{
+			Name: name, Soft: int64(cmp.Or(u.Single, u.Soft)), Hard: int64(cmp.Or(u.Single, u.Hard)),
+		})
 	}
 	cpus := cmp.Or(float64(limits.NanoCPUs), float64(s.CPUS), float64(max(0, s.CPUQuota))/float64(cmp.Or(s.CPUPeriod, defaultCPUPeriod)))
 	if cpus != 0 || s.CPUShares != 0 {

@@ -63,7 +63,8 @@ func skipServiceFiles(l *loader.Options) { l.SkipResolveEnvironment, l.SkipResol
 // load parses, interpolates, merges and validates the Compose files.
 func load(ctx context.Context, o Options, adjust func(*loader.Options)) (_ *types.Project, warnings []string, err error) {
 	defer captureWarnings(&warnings)()
-	env, err := cli.NewProjectOptions(nil, cli.WithWorkingDirectory(o.Dir), cli.WithEnv(o.Environment), cli.WithEnvFiles(o.EnvFiles...), cli.WithDotEnv)
+	env, err := cli.NewProjectOptions(nil, cli.WithWorkingDirectory(o.Dir), cli.WithEnv(o.Environment),
+		cli.WithEnvFiles(o.EnvFiles...), cli.WithDotEnv)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -25,7 +25,8 @@ func (c *converter) connectNetworks() {
 		case "none":
 			c.connectPrivately(s.key("network_mode"), resourceName(s.app.GetName(), "none"), s)
 		default:
-			s.fail(s.key("network_mode"), "%s is not supported, because an instance can move between servers: use networks and ports", s.NetworkMode)
+			s.fail(s.key("network_mode"),
+				"%s is not supported, because an instance can move between servers: use networks and ports", s.NetworkMode)
 		}
 		for _, key := range c.networksInOrder(s) {
 			s.template.Networks = append(s.template.Networks, c.nic(s, key))
@@ -134,7 +135,8 @@ func (s *service) setPorts() {
 			s.warn(key, "only port %d of %s is published, and it is balanced across all instances", published, p.Published)
 		}
 		s.template.Ports = append(s.template.Ports, &argonv1.PublishedPort{
-			ClusterPort: uint32(published), GuestPort: p.Target, Udp: p.Protocol == "udp", Address: p.HostIP, PreserveClientIp: p.Mode == "host",
+			ClusterPort: uint32(published), GuestPort: p.Target, Udp: p.Protocol == "udp", Address: p.HostIP,
+			PreserveClientIp: p.Mode == "host",
 		})
 	}
 }

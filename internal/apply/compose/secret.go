@@ -33,7 +33,10 @@ func (c *converter) mountSecrets(s *service) {
 // mountSecret mounts an object of a top-level section. A relative target is resolved against dir.
 func (c *converter) mountSecret(s *service, section, dir string, ref types.FileReferenceConfig, object types.FileObjectConfig) {
 	origin, key := section+"."+ref.Source, s.key(section)
-	use := &argonv1.SecretRef{Name: resourceName(object.Name), Path: path.Clean(cmp.Or(ref.Target, ref.Source)), Uid: c.ownerID(key, ref.UID), Gid: c.ownerID(key, ref.GID)}
+	use := &argonv1.SecretRef{
+		Name: resourceName(object.Name), Path: path.Clean(cmp.Or(ref.Target, ref.Source)), Uid: c.ownerID(key, ref.UID),
+		Gid: c.ownerID(key, ref.GID),
+	}
 	if !path.IsAbs(use.GetPath()) {
 		use.Path = path.Join(dir, use.GetPath())
 	}
@@ -41,7 +44,8 @@ func (c *converter) mountSecret(s *service, section, dir string, ref types.FileR
 		use.Name = externalName(object.Name)
 		c.add(origin, &argonv1.SetSecretRequest{Name: use.GetName()}, apply.Directives{External: true})
 	} else if file, err := c.contentOf(object); c.check(origin, err) {
-		c.add(origin, &argonv1.SetSecretRequest{Name: use.GetName(), Value: file.content, Labels: c.labels(origin, object.Labels)}, apply.Directives{})
+		c.add(origin, &argonv1.SetSecretRequest{Name: use.GetName(), Value: file.content, Labels: c.labels(origin,
+			object.Labels)}, apply.Directives{})
 		if object.File != "" {
 			c.warnIfOutside(origin, object.File)
 		}

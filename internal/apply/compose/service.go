@@ -41,7 +41,9 @@ func (c *converter) newService(config types.ServiceConfig, awaits map[string]boo
 	s := &service{report: &c.report, ServiceConfig: config, awaits: awaits, container: &argonv1.Container{}}
 	s.template = &argonv1.MachineSpec{Container: s.container}
 	s.spec = &argonv1.AppSpec{Template: s.template}
-	s.app = &argonv1.CreateAppRequest{Name: resourceName(c.project.Name, s.Name), Spec: s.spec, Labels: c.labels(s.key(), s.Labels, s.Deploy.Labels)}
+	s.app = &argonv1.CreateAppRequest{
+		Name: resourceName(c.project.Name, s.Name), Spec: s.spec, Labels: c.labels(s.key(), s.Labels, s.Deploy.Labels),
+	}
 	s.setImage(c.project.Name)
 	s.setProcess()
 	s.setNameResolution()
@@ -131,12 +133,15 @@ func (s *service) setSecurity() {
 			c.NoNewPrivileges = true
 		case "no-new-privileges:false":
 		default:
-			s.warn(s.key("security_opt"), "%s is ignored: all containers have the same seccomp profile, and no AppArmor or SELinux profile", option)
+			s.warn(s.key("security_opt"),
+				"%s is ignored: all containers have the same seccomp profile, and no AppArmor or SELinux profile", option)
 		}
 	}
 	for _, d := range s.Devices {
 		readOnly := d.Permissions != "" && !strings.Contains(d.Permissions, "w")
-		c.Devices = append(c.Devices, &argonv1.ContainerDevice{HostPath: path.Clean(d.Source), Path: path.Clean(cmp.Or(d.Target, d.Source)), ReadOnly: readOnly})
+		c.Devices = append(c.Devices, &argonv1.ContainerDevice{
+			HostPath: path.Clean(d.Source), Path: path.Clean(cmp.Or(d.Target, d.Source)), ReadOnly: readOnly,
+		})
 	}
 }
 
@@ -150,7 +155,8 @@ func (s *service) setHealthCheck() {
 		return
 	}
 	check := &argonv1.HealthCheck{
-		Interval: duration(h.Interval), Timeout: duration(h.Timeout), StartPeriod: duration(h.StartPeriod), StartInterval: duration(h.StartInterval),
+		Interval: duration(h.Interval), Timeout: duration(h.Timeout), StartPeriod: duration(h.StartPeriod),
+		StartInterval: duration(h.StartInterval),
 	}
 	if h.Retries != nil {
 		check.Retries = s.uint32(s.key("healthcheck.retries"), int64(*h.Retries))
@@ -185,7 +191,8 @@ func (s *service) setDependencies(project *types.Project) {
 	for _, name := range slices.Sorted(maps.Keys(s.DependsOn)) {
 		d, other := s.DependsOn[name], project.Services[name]
 		s.spec.DependsOn = append(s.spec.DependsOn, &argonv1.AppDependency{
-			App: resourceName(project.Name, name), Condition: dependencyConditions[d.Condition], Optional: !d.Required || other.GetScale() == 0,
+			App: resourceName(project.Name, name), Condition: dependencyConditions[d.Condition],
+			Optional: !d.Required || other.GetScale() == 0,
 		})
 	}
 }

@@ -75,7 +75,8 @@ func (u Uploads) ConvertCompose(ctx context.Context, req *argonv1.ConvertCompose
 		return nil, resource.Invalidf("%s", output)
 	} else if ok {
 		cause, _, _ := strings.Cut(string(exit.Stderr), "\n")
-		return nil, resource.Invalidf("convert Compose project within %v and %s of memory: %.200s", helperTimeout, humanize.IBytes(helperMemory), cmp.Or(cause, exit.String()))
+		return nil, resource.Invalidf("convert Compose project within %v and %s of memory: %.200s",
+			helperTimeout, humanize.IBytes(helperMemory), cmp.Or(cause, exit.String()))
 	} else if err != nil {
 		return nil, fmt.Errorf("start the Compose helper: %w", err)
 	}
@@ -89,7 +90,8 @@ func checkUpload(req *argonv1.ConvertComposeRequest) error {
 	}
 	for _, f := range req.GetFiles() {
 		if !filepath.IsLocal(f.GetName()) || strings.Count(f.GetName(), "/") > maxUploadDepth {
-			return resource.Invalidf("invalid file name %.100q (want a path inside the project, at most %d levels deep)", f.GetName(), maxUploadDepth)
+			return resource.Invalidf("invalid file name %.100q (want a path inside the project, at most %d levels deep)",
+				f.GetName(), maxUploadDepth)
 		}
 	}
 	return nil
@@ -160,7 +162,10 @@ func confine() error {
 // unpack writes an upload to the helper's file system, and returns the options that load it.
 func unpack(req *argonv1.ConvertComposeRequest) (Options, error) {
 	// Without a directory name, "-" yields an empty default project name, which the loader rejects.
-	o := Options{Dir: filepath.Join("/upload", cmp.Or(req.GetDirectory(), "-")), Name: req.GetName(), Environment: req.GetEnvironment(), Profiles: req.GetProfiles()}
+	o := Options{
+		Dir: filepath.Join("/upload", cmp.Or(req.GetDirectory(), "-")), Name: req.GetName(),
+		Environment: req.GetEnvironment(), Profiles: req.GetProfiles(),
+	}
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return o, err
 	}

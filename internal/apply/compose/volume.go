@@ -138,7 +138,9 @@ func (c *converter) mountStorage(st storage, mounts []mount) string {
 			c.fail(m.key(), "subpath is not supported for %s, because several instances share it", m.Source)
 		}
 		t := m.service.template
-		t.Shares = append(t.Shares, &argonv1.ShareMount{Name: name, Path: m.Target, ReadOnly: m.ReadOnly, Seed: !m.ReadOnly && !st.noCopy && !m.Volume.NoCopy})
+		t.Shares = append(t.Shares, &argonv1.ShareMount{
+			Name: name, Path: m.Target, ReadOnly: m.ReadOnly, Seed: !m.ReadOnly && !st.noCopy && !m.Volume.NoCopy,
+		})
 	}
 	return "share " + name
 }
@@ -148,8 +150,11 @@ func (c *converter) mountStorage(st storage, mounts []mount) string {
 func (s *service) awaitDirectly(mounts []mount) {
 	for _, m := range mounts {
 		job := m.service.app.GetName()
-		if s.awaits[m.service.Name] && !slices.ContainsFunc(s.spec.GetDependsOn(), func(d *argonv1.AppDependency) bool { return d.GetApp() == job }) {
-			s.spec.DependsOn = append(s.spec.DependsOn, &argonv1.AppDependency{App: job, Condition: argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED})
+		if s.awaits[m.service.Name] &&
+			!slices.ContainsFunc(s.spec.GetDependsOn(), func(d *argonv1.AppDependency) bool { return d.GetApp() == job }) {
+			s.spec.DependsOn = append(s.spec.DependsOn, &argonv1.AppDependency{
+				App: job, Condition: argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED,
+			})
 		}
 	}
 }

@@ -58,7 +58,11 @@ func Discover(ctx context.Context, settings *argonv1.IdentityProvider, clientSec
 			return nil, errors.New("the identity provider's CA file contains no PEM certificate")
 		}
 	}
-	client := &http.Client{Timeout: providerTimeout, Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config, DisableKeepAlives: true}}
+	client := &http.Client{
+		Timeout: providerTimeout, Transport: &http.Transport{
+			Proxy: http.ProxyFromEnvironment, TLSClientConfig: config, DisableKeepAlives: true,
+		},
+	}
 	remote, err := oidc.NewProvider(oidc.ClientContext(ctx, client), settings.GetIssuer())
 	if _, untrusted := errors.AsType[x509.UnknownAuthorityError](err); untrusted {
 		return nil, fmt.Errorf("%w: its certificate is signed by an unknown CA: add that CA to the OIDC settings", ErrUnreachable)
@@ -66,7 +70,10 @@ func Discover(ctx context.Context, settings *argonv1.IdentityProvider, clientSec
 	if err != nil {
 		return nil, fmt.Errorf("%w: %.300s", ErrUnreachable, strings.Join(strings.Fields(err.Error()), " "))
 	}
-	oauth := oauth2.Config{ClientID: settings.GetClientId(), ClientSecret: clientSecret, Endpoint: remote.Endpoint(), Scopes: scopes(settings, remote)}
+	oauth := oauth2.Config{
+		ClientID: settings.GetClientId(), ClientSecret: clientSecret, Endpoint: remote.Endpoint(),
+		Scopes: scopes(settings, remote),
+	}
 	return &Provider{settings, client, remote, oauth}, nil
 }
 
@@ -149,7 +156,9 @@ func (p *Provider) PollDevice(ctx context.Context, deviceCode string) (Identity,
 	if config.ClientSecret == "" || slices.Contains(metadataOf(p.remote).AuthMethods, "client_secret_post") {
 		config.Endpoint.AuthStyle = oauth2.AuthStyleInParams
 	}
-	token, err := config.Exchange(ctx, "", oauth2.SetAuthURLParam("grant_type", "urn:ietf:params:oauth:grant-type:device_code"), oauth2.SetAuthURLParam("device_code", code))
+	token, err := config.Exchange(ctx, "",
+		oauth2.SetAuthURLParam("grant_type", "urn:ietf:params:oauth:grant-type:device_code"),
+		oauth2.SetAuthURLParam("device_code", code))
 	if err != nil {
 		return Identity{}, providerError(err)
 	}
@@ -164,7 +173,8 @@ func providerError(err error) error {
 	case refused.ErrorCode == "authorization_pending", refused.ErrorCode == "slow_down":
 		return ErrPending
 	}
-	return fmt.Errorf("the identity provider refused the login: %.200q", cmp.Or(refused.ErrorDescription, refused.ErrorCode, refused.Response.Status))
+	return fmt.Errorf("the identity provider refused the login: %.200q",
+		cmp.Or(refused.ErrorDescription, refused.ErrorCode, refused.Response.Status))
 }
 
 // identify verifies the ID token and reads its claims. The nonce is empty in the device flow.

@@ -55,7 +55,10 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_CPU_PINNING, "pinning to CPUs " + spec.GetCpuset()})
 	}
 	if page := spec.GetHugePageBytes(); page != 0 {
-		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_HUGE_PAGES, humanize.IBytes(spec.GetMemoryBytes()) + " in huge pages of " + humanize.IBytes(page)})
+		needs = append(needs, Need{
+			argonv1.HostAccess_HOST_ACCESS_HUGE_PAGES,
+			humanize.IBytes(spec.GetMemoryBytes()) + " in huge pages of " + humanize.IBytes(page),
+		})
 	}
 	if record.WantsNesting(spec.GetModel()) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_NESTED_VIRTUALIZATION, "nested virtualization"})
@@ -64,7 +67,9 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_EMULATION, "emulation"})
 	}
 	// Placement keeps a restricted machine off Xen, unless the machine asks for Xen.
-	if boot := spec.GetDirectBoot(); boot != nil && (hardware.WantsXen(spec.GetModel()) || !m.GetRestricted() && anyServer(st, hardware.PlatformOf(spec).UsesXen)) {
+	boot := spec.GetDirectBoot()
+	if boot != nil && (hardware.WantsXen(spec.GetModel()) ||
+		!m.GetRestricted() && anyServer(st, hardware.PlatformOf(spec).UsesXen)) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS, "kernel " + boot.GetKernel() + " on Xen"})
 	}
 	return needs

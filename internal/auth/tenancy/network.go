@@ -43,7 +43,10 @@ func spoofingNeeds(st *catalog.State, spec *argonv1.MachineSpec) (needs []Need) 
 		n := st.Networks.Get(nic.GetNetworkId())
 		bridged := n.GetSpec().GetBridged() != nil
 		need := func(format string, args ...any) {
-			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_SPOOFING, fmt.Sprintf(format, args...) + " in network " + n.GetMeta().GetName()})
+			needs = append(needs, Need{
+				argonv1.HostAccess_HOST_ACCESS_SPOOFING,
+				fmt.Sprintf(format, args...) + " in network " + n.GetMeta().GetName(),
+			})
 		}
 		if nic.GetNoAntiSpoofing() {
 			need("a NIC without anti-spoofing")

@@ -71,7 +71,9 @@ func (b *browser) close() {
 
 // List lists a directory, or describes a file. It follows symbolic links within their file system. It
 // returns fs.ErrNotExist if no file system has the path, and ErrAmbiguous if several have it.
-func List(ctx context.Context, r *repo.Repository, backup *argonv1.Backup, req *argonv1.ListBackupFilesRequest) (*argonv1.ListBackupFilesResponse, error) {
+func List(
+	ctx context.Context, r *repo.Repository, backup *argonv1.Backup, req *argonv1.ListBackupFilesRequest,
+) (*argonv1.ListBackupFilesResponse, error) {
 	b := &browser{}
 	defer b.close()
 	if err := b.discover(ctx, r, backup); err != nil {
@@ -162,7 +164,10 @@ func escape(name string) string {
 // Extract sends a file, or a directory as a tar archive. The first message describes the file, and
 // the first and last can have warnings. send must not retain a message's data. Extract resolves the
 // path as List does. If it fails, the data that it has sent is incomplete.
-func Extract(ctx context.Context, r *repo.Repository, backup *argonv1.Backup, req *argonv1.ExtractBackupFileRequest, send func(*argonv1.ExtractBackupFileResponse) error) error {
+func Extract(
+	ctx context.Context, r *repo.Repository, backup *argonv1.Backup, req *argonv1.ExtractBackupFileRequest,
+	send func(*argonv1.ExtractBackupFileResponse) error,
+) error {
 	b := &browser{}
 	defer b.close()
 	if err := b.discover(ctx, r, backup); err != nil {

@@ -68,7 +68,8 @@ func (b *browser) discover(ctx context.Context, r *repo.Repository, backup *argo
 
 // HoldsFiles reports whether an item is a disk or an archive, and not, for example, a TPM's state.
 func HoldsFiles(item *argonv1.BackupItem) bool {
-	return item.GetType() == record.ItemFiles || item.GetType() == record.ItemVolume && item.GetMedium() == argonv1.Medium_MEDIUM_UNSPECIFIED
+	return item.GetType() == record.ItemFiles ||
+		item.GetType() == record.ItemVolume && item.GetMedium() == argonv1.Medium_MEDIUM_UNSPECIFIED
 }
 
 // probeItem returns a function that opens an archive or an unpartitioned disk, or nil.

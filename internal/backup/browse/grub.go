@@ -178,7 +178,10 @@ func (d grubDevice) readCached(size int64) readFunc {
 // file returns the file at a path. GRUB does not report permissions, so the file is private.
 func (d grubDevice) file(name string, e grubEntry) *fsreader.File {
 	if e.dir {
-		return &fsreader.File{Mode: unix.S_IFDIR | 0o700, ModTime: e.modTime, ReadDir: func() ([]fsreader.Entry, error) { return d.readDir(name + "/") }}
+		return &fsreader.File{
+			Mode: unix.S_IFDIR | 0o700, ModTime: e.modTime,
+			ReadDir: func() ([]fsreader.Entry, error) { return d.readDir(name + "/") },
+		}
 	}
 	return &fsreader.File{Mode: unix.S_IFREG | 0o600, ModTime: e.modTime, Size: e.size, Copy: func(w io.Writer) error {
 		return d.copy(w, e.size, "cat", "("+d.name+")"+name)

@@ -63,7 +63,8 @@ func startServer(ctx context.Context, file *os.File, socket string, log io.Write
 		return nil, err
 	}
 	defer listener.Close()
-	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", "export LISTEN_PID=$$ LISTEN_FDS=1; exec qemu-nbd --format=qcow2 --cache=writeback /dev/fd/4")
+	cmd := exec.CommandContext(ctx, "/bin/sh", "-c",
+		"export LISTEN_PID=$$ LISTEN_FDS=1; exec qemu-nbd --format=qcow2 --cache=writeback /dev/fd/4")
 	cmd.ExtraFiles, cmd.Stderr = []*os.File{listener, file}, log
 	return cmd, cmd.Start()
 }

@@ -151,7 +151,9 @@ func (x *xfs) copy(w io.Writer, f *File, i xfsInode) (err error) {
 		return m.copy(w, x.dev, f.Size)
 	case f.Type() == unix.S_IFLNK:
 		for n, e := range m.extents { // Each extent starts with a header.
-			m.extents[n] = extent{e.off - int64(n)*xfsSymlinkHeaderSize, e.deviceOff + xfsSymlinkHeaderSize, e.length - xfsSymlinkHeaderSize}
+			m.extents[n] = extent{
+				e.off - int64(n)*xfsSymlinkHeaderSize, e.deviceOff + xfsSymlinkHeaderSize, e.length - xfsSymlinkHeaderSize,
+			}
 		}
 	}
 	return m.copy(w, x.metadata, f.Size)

@@ -97,5 +97,6 @@ func (p *Pool) Close() {
 
 // SharedBlob is like OpenBlob, but keeps the index cached for callers that read one chunk at a time.
 func (r *Repository) SharedBlob(ctx context.Context, ref *argonv1.BackupBlob) (*Blob, error) {
-	return r.blobs.get(fmt.Sprintf("%x/%d/%s", ref.GetRoot(), ref.GetSizeBytes(), ref.GetScope()), func() (*Blob, error) { return r.OpenBlob(ctx, ref) })
+	return r.blobs.get(fmt.Sprintf("%x/%d/%s", ref.GetRoot(), ref.GetSizeBytes(), ref.GetScope()),
+		func() (*Blob, error) { return r.OpenBlob(ctx, ref) })
 }

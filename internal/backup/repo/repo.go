@@ -122,7 +122,8 @@ func (r *Repository) checkKey(ctx context.Context) error {
 	case !missing && format != formatLine:
 		return errors.New("the location holds other data, or a repository of a newer version of Argon")
 	}
-	return fmt.Errorf("%w: specify the key that was saved when the repository was created (fingerprint %.16q, not %q)", ErrWrongKey, fingerprint, r.key.Fingerprint())
+	return fmt.Errorf("%w: specify the key that was saved when the repository was created (fingerprint %.16q, not %q)",
+		ErrWrongKey, fingerprint, r.key.Fingerprint())
 }
 
 // Close closes the backend.

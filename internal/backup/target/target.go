@@ -146,7 +146,10 @@ func parseSFTP(spec *argonv1.BackupTargetSpec, u *url.URL) (opener, error) {
 
 func parseS3(spec *argonv1.BackupTargetSpec, u *url.URL) (_ opener, err error) {
 	lock := spec.GetObjectLock().AsDuration()
-	c := s3.Config{Bucket: u.Host, Prefix: strings.TrimLeft(path.Clean("/"+u.Path)+"/", "/"), Region: spec.GetRegion(), ObjectLock: lock > 0}
+	c := s3.Config{
+		Bucket: u.Host, Prefix: strings.TrimLeft(path.Clean("/"+u.Path)+"/", "/"), Region: spec.GetRegion(),
+		ObjectLock: lock > 0,
+	}
 	switch err := s3utils.CheckValidBucketName(c.Bucket); {
 	case err != nil:
 		return nil, fmt.Errorf("invalid bucket %q: %w", c.Bucket, err)

@@ -42,7 +42,8 @@ func ParseSubnet(text string) (netip.Prefix, error) {
 	}
 	switch {
 	case p.Masked() != p:
-		return netip.Prefix{}, fmt.Errorf("subnet %s has host bits set: its network address is %s, so use %s", p, p.Masked().Addr(), p.Masked())
+		return netip.Prefix{}, fmt.Errorf("subnet %s has host bits set: its network address is %s, so use %s",
+			p, p.Masked().Addr(), p.Masked())
 	case p.Bits() < shortest || p.Bits() > longest:
 		return netip.Prefix{}, fmt.Errorf("invalid subnet size %s (want /%d to /%d)", p, shortest, longest)
 	case !isAssignable(p) && p.Addr().Is6():

@@ -47,7 +47,9 @@ func TrustsCAs(s *argonv1.Server, c *argonv1.Cluster) bool {
 // A rotation has three requirements, in order. All servers must trust the new CA before it issues
 // any certificate. All clients must have a certificate from the new CA before servers switch to
 // certificates from that CA. Finally, all servers must have a certificate from the new CA.
-func CARotationBlockers(c *argonv1.Cluster, servers []*argonv1.Server, clients []*argonv1.ClientCertificate, now time.Time) []*argonv1.Hint {
+func CARotationBlockers(
+	c *argonv1.Cluster, servers []*argonv1.Server, clients []*argonv1.ClientCertificate, now time.Time,
+) []*argonv1.Hint {
 	change := c.GetCaRotation()
 	if change == nil {
 		return nil
@@ -56,16 +58,23 @@ func CARotationBlockers(c *argonv1.Cluster, servers []*argonv1.Server, clients [
 	for _, s := range servers {
 		switch {
 		case !TrustsCAs(s, c):
-			waits = append(waits, &argonv1.Hint{Text: fmt.Sprintf("server %s does not trust both CAs yet: it updates automatically while running; remove it if it is permanently gone", s.GetMeta().GetName())})
+			waits = append(waits, &argonv1.Hint{
+				Text: fmt.Sprintf("server %s does not trust both CAs yet: it updates automatically while running; remove it if it is permanently gone",
+					s.GetMeta().GetName()),
+			})
 		case change.GetReplaced() && s.GetIssuingCa() != CAID(c.GetCaCertificatePem()):
-			waits = append(waits, &argonv1.Hint{Text: fmt.Sprintf("server %s has no certificate from the new CA yet: it renews automatically while running; remove it if it is permanently gone", s.GetMeta().GetName())})
+			waits = append(waits, &argonv1.Hint{
+				Text: fmt.Sprintf("server %s has no certificate from the new CA yet: it renews automatically while running; remove it if it is permanently gone",
+					s.GetMeta().GetName()),
+			})
 		}
 	}
 	if len(waits) > 0 || change.GetReplaced() {
 		return waits
 	}
 	for _, name := range clientsWithout(clients, CAID(change.GetOtherCaCertificatePem()), now) {
-		waits = append(waits, &argonv1.Hint{Text: fmt.Sprintf("client %s has no certificate from the new CA", name), Remedies: []*argonv1.Remedy{
+		waits = append(waits, &argonv1.Hint{Text: fmt.Sprintf("client %s has no certificate from the new CA",
+			name), Remedies: []*argonv1.Remedy{
 			{Action: argonv1.RemedyAction_REMEDY_ACTION_RENEW, Kind: "client", Name: name},
 			{Action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, Kind: "client", Name: name},
 		}})

@@ -26,9 +26,12 @@ func FloatingIPBackend(outside netip.Addr, m *argonv1.Machine) (*argonv1.Network
 // Traffic from that port would be ambiguous, because NAT could translate it to either floating IP.
 func TargetsOverlap(a, b *argonv1.FloatingIPTarget) bool {
 	same := func(p *argonv1.FloatingIPPort) bool {
-		return slices.ContainsFunc(b.GetPorts(), func(q *argonv1.FloatingIPPort) bool { return p.GetPort() == q.GetPort() && p.GetUdp() == q.GetUdp() })
+		return slices.ContainsFunc(b.GetPorts(), func(q *argonv1.FloatingIPPort) bool {
+			return p.GetPort() == q.GetPort() && p.GetUdp() == q.GetUdp()
+		})
 	}
-	return a.GetMachineId() == b.GetMachineId() && (len(a.GetPorts()) == 0 || len(b.GetPorts()) == 0 || slices.ContainsFunc(a.GetPorts(), same))
+	return a.GetMachineId() == b.GetMachineId() &&
+		(len(a.GetPorts()) == 0 || len(b.GetPorts()) == 0 || slices.ContainsFunc(a.GetPorts(), same))
 }
 
 // AwaitedServer returns the ID of a server that must release a floating IP before the given server
@@ -44,5 +47,7 @@ func AwaitedServer(a *catalogv1.FloatingIP, serverID string) string {
 
 // AcknowledgeRelease deletes a server's pending releases from a floating IP.
 func AcknowledgeRelease(a *catalogv1.FloatingIP, serverID string) {
-	a.PendingReleases = slices.DeleteFunc(a.PendingReleases, func(r *catalogv1.FloatingIPRelease) bool { return r.GetServerId() == serverID })
+	a.PendingReleases = slices.DeleteFunc(a.PendingReleases, func(r *catalogv1.FloatingIPRelease) bool {
+		return r.GetServerId() == serverID
+	})
 }

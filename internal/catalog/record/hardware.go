@@ -90,7 +90,9 @@ func macs(m *argonv1.Machine) []string {
 
 // DesiredDisks returns the volumes that a machine should have, excluding those being detached.
 func DesiredDisks(m *argonv1.Machine) []string {
-	return slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool { return slices.Contains(m.GetRun().GetDetaching(), id) })
+	return slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool {
+		return slices.Contains(m.GetRun().GetDetaching(), id)
+	})
 }
 
 // EffectiveHardware returns the recorded hardware of a machine's guest. The caller owns the result.

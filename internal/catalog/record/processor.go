@@ -143,7 +143,9 @@ func SetProcessor(h *argonv1.Hardware, p argonv1.CpuLevel, on *argonv1.Server) {
 
 // SetKVMProcessor sets the CPU fields of h for an x86-64 KVM guest that starts on the given server. A guest with a
 // CPU level also gets the optional features that all servers of that level share.
-func SetKVMProcessor(h *argonv1.Hardware, m *argonv1.Model, cluster *argonv1.Settings, on *argonv1.Server, servers iter.Seq[*argonv1.Server]) {
+func SetKVMProcessor(
+	h *argonv1.Hardware, m *argonv1.Model, cluster *argonv1.Settings, on *argonv1.Server, servers iter.Seq[*argonv1.Server],
+) {
 	s := CPUSettings(m, cluster)
 	SetProcessor(h, EffectiveCPULevel(s, servers), on)
 	h.CpuModel, h.CpuVendor = s.GetCpuModel(), on.GetQemu().GetCpuVendor()
@@ -223,9 +225,11 @@ func ProcessorFits(h *argonv1.Hardware, s *argonv1.Server) error {
 		return fmt.Errorf("guest was started on CPUs from %s, but those of the target server are from %s: "+
 			"stop the machine first", h.GetCpuVendor(), vendor)
 	case p == cpuLevelHost && h.GetCpuName() != s.GetCpuName():
-		return fmt.Errorf("%w of %s, but the target server has %s: stop the machine first", ErrCPUPassthrough, h.GetCpuName(), s.GetCpuName())
+		return fmt.Errorf("%w of %s, but the target server has %s: stop the machine first",
+			ErrCPUPassthrough, h.GetCpuName(), s.GetCpuName())
 	case p > cpuLevelHost && s.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED && s.GetCpuLevel() < p:
-		return fmt.Errorf("guest was started with CPU level %s, but the target server has only %s: stop the machine first", FormatEnum(p), FormatEnum(s.GetCpuLevel()))
+		return fmt.Errorf("guest was started with CPU level %s, but the target server has only %s: stop the machine first",
+			FormatEnum(p), FormatEnum(s.GetCpuLevel()))
 	case len(missing) > 0:
 		return fmt.Errorf("guest was started with the CPU features %s, which the target server lacks: "+
 			"stop the machine first", strings.Join(missing, ", "))

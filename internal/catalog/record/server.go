@@ -27,7 +27,8 @@ func AcceptsData(s *argonv1.Server) bool {
 // Confined reports whether a server is restricted to changing its own records. That is the case if
 // it lacks the vote role and is not currently a voter or an etcd learner (docs/decisions/0053).
 func Confined(s *argonv1.Server) bool {
-	return LacksRole(s, RoleVote) && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_LEARNER
+	return LacksRole(s, RoleVote) && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER &&
+		s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
 // VotersWanted returns how many of the given number of servers should vote. The result is odd, because an
@@ -63,7 +64,8 @@ func Crowding(zone string, others []string) (sum uint64) {
 		n := uint64(0)
 		for _, other := range others {
 			near := strings.Split(other, "/")
-			if depth <= len(parts) && len(near) >= depth && slices.Equal(near[:depth], parts[:depth]) || depth > len(parts) && other == zone {
+			if depth <= len(parts) && len(near) >= depth && slices.Equal(near[:depth], parts[:depth]) ||
+				depth > len(parts) && other == zone {
 				n++
 			}
 		}

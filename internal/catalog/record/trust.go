@@ -18,5 +18,6 @@ func Trusted(v *argonv1.Volume) bool {
 
 // UntrustedError explains why a container cannot mount v.
 func UntrustedError(v *argonv1.Volume) error {
-	return fmt.Errorf("volume %s is untrusted and cannot be mounted in a container: an image, an import, a machine or a client has written its file system", v.GetMeta().GetName())
+	return fmt.Errorf("volume %s is untrusted and cannot be mounted in a container: an image, an import, a machine or a client has written its file system",
+		v.GetMeta().GetName())
 }

@@ -37,7 +37,8 @@ func clientListCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := query.Collect(client.All(ctx, c.Cluster.ListClients, &argonv1.ListClientsRequest{}, (*argonv1.ListClientsResponse).GetClients))
+		list, err := query.Collect(client.All(ctx, c.Cluster.ListClients, &argonv1.ListClientsRequest{},
+			(*argonv1.ListClientsResponse).GetClients))
 		if err != nil {
 			return err
 		}

@@ -88,7 +88,8 @@ func tokenListCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := query.Collect(client.All(ctx, c.Cluster.ListTokens, &argonv1.ListTokensRequest{}, (*argonv1.ListTokensResponse).GetTokens))
+		list, err := query.Collect(client.All(ctx, c.Cluster.ListTokens, &argonv1.ListTokensRequest{},
+			(*argonv1.ListTokensResponse).GetTokens))
 		if err != nil {
 			return err
 		}
@@ -99,7 +100,11 @@ func tokenListCommand(sess *session.Session) *cobra.Command {
 		return output.PrintList(sess.Out, *f, list, []output.Column[*argonv1.Token]{
 			{Name: "id", Value: func(t *argonv1.Token) output.Cell { return output.Plain(t.GetId()) }},
 			{Name: "state", Value: func(t *argonv1.Token) output.Cell { return tokenState(sess, t, servers) }},
-			{Name: "roles", Value: func(t *argonv1.Token) output.Cell { return output.Plain(cmp.Or(record.RoleList(t.GetRoles()), "all")) }},
+			{
+				Name: "roles", Value: func(t *argonv1.Token) output.Cell {
+					return output.Plain(cmp.Or(record.RoleList(t.GetRoles()), "all"))
+				},
+			},
 			{Name: "expires", Value: func(t *argonv1.Token) output.Cell { return output.Plain(output.Time(t.GetExpires())) }},
 			{Name: "age", Value: func(t *argonv1.Token) output.Cell { return output.Plain(output.Age(sess.Now(), t.GetCreated())) }},
 		})

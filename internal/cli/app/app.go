@@ -65,7 +65,8 @@ func showCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := output.ShowOne(sess.Out, *f, res.GetApp(), appColumns, Details); err != nil || *f != output.Table || len(res.GetApp().GetInstances()) == 0 {
+		if err := output.ShowOne(sess.Out, *f, res.GetApp(), appColumns, Details); err != nil || *f != output.Table ||
+			len(res.GetApp().GetInstances()) == 0 {
 			return err
 		}
 		fmt.Fprintln(sess.Out)
@@ -100,7 +101,10 @@ Scaling down removes the highest-numbered instances.`,
 
 // changeApp calls the "change" function to modify an app's spec, and waits until the app's
 // instances match the new spec.
-func changeApp(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, f output.Format, change func(*argonv1.AppSpec)) error {
+func changeApp(
+	ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, f output.Format,
+	change func(*argonv1.AppSpec),
+) error {
 	revision, err := setApp(ctx, sess, c, &argonv1.SetAppRequest{Name: name}, func(s *argonv1.AppSpec) error {
 		change(s)
 		return nil
@@ -113,7 +117,10 @@ func changeApp(ctx context.Context, sess *session.Session, c *client.Client, nam
 
 // setApp reads the app that req names and calls the "change" function to modify its spec. It
 // returns the revision to which the instances are updated.
-func setApp(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.SetAppRequest, change func(*argonv1.AppSpec) error) (revision uint32, err error) {
+func setApp(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.SetAppRequest,
+	change func(*argonv1.AppSpec) error,
+) (revision uint32, err error) {
 	now, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: req.GetName()})
 	if err != nil {
 		return 0, err
@@ -139,7 +146,8 @@ func historyCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		images, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
+		images, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{},
+			(*argonv1.ListImagesResponse).GetImages))
 		if err != nil {
 			return err
 		}
@@ -163,7 +171,8 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	cmd.Flags().Uint32Var(&req.To, "to", 0, "restore this `REVISION` of the app (default: the most recent earlier revision that did not fail)")
+	cmd.Flags().Uint32Var(&req.To, "to", 0,
+		"restore this `REVISION` of the app (default: the most recent earlier revision that did not fail)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
 		res, err := c.Apps.RollBackApp(ctx, req)
@@ -176,7 +185,9 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 }
 
 // appVerb returns a command that changes an app's desired state and waits until the app reaches it.
-func appVerb(sess *session.Session, verb, short, long string, call func(ctx context.Context, c *client.Client, name string) error) *cobra.Command {
+func appVerb(
+	sess *session.Session, verb, short, long string, call func(ctx context.Context, c *client.Client, name string) error,
+) *cobra.Command {
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use: verb + " NAME", Short: short, Long: long, Example: "  argon app " + verb + " web",
@@ -201,17 +212,20 @@ func startCommand(sess *session.Session) *cobra.Command {
 }
 
 func stopCommand(sess *session.Session) *cobra.Command {
-	return appVerb(sess, "stop", "Stop all instances of an app", "Asks all instances to exit, and kills them after their stop timeout.", func(ctx context.Context, c *client.Client, name string) error {
-		_, err := c.Apps.StopApp(ctx, &argonv1.StopAppRequest{Name: name})
-		return err
-	})
+	return appVerb(sess, "stop", "Stop all instances of an app",
+		"Asks all instances to exit, and kills them after their stop timeout.",
+		func(ctx context.Context, c *client.Client, name string) error {
+			_, err := c.Apps.StopApp(ctx, &argonv1.StopAppRequest{Name: name})
+			return err
+		})
 }
 
 func restartCommand(sess *session.Session) *cobra.Command {
-	return appVerb(sess, "restart", "Restart an app's instances one at a time", "", func(ctx context.Context, c *client.Client, name string) error {
-		_, err := c.Apps.RestartApp(ctx, &argonv1.RestartAppRequest{Name: name})
-		return err
-	})
+	return appVerb(sess, "restart", "Restart an app's instances one at a time",
+		"", func(ctx context.Context, c *client.Client, name string) error {
+			_, err := c.Apps.RestartApp(ctx, &argonv1.RestartAppRequest{Name: name})
+			return err
+		})
 }
 
 func removeCommand(sess *session.Session) *cobra.Command {
@@ -236,7 +250,8 @@ command asks for confirmation. Without a terminal it then requires --yes.`,
 
 func Remove(ctx context.Context, sess *session.Session, c *client.Client, name string, force bool, yes confirm.Flag) error {
 	return confirm.Remove(ctx, sess, yes, "app", name, func(accepted []string) error {
-		res, err := session.CallWithProgress(ctx, sess, "removing app "+name, c.Apps.RemoveApp, &argonv1.RemoveAppRequest{Name: name, Force: force, AcceptedLosses: accepted})
+		res, err := session.CallWithProgress(ctx, sess, "removing app "+name, c.Apps.RemoveApp,
+			&argonv1.RemoveAppRequest{Name: name, Force: force, AcceptedLosses: accepted})
 		if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
 			fmt.Fprintf(sess.Err, "kept: volume %s (argon volume rm)\n", strings.Join(kept, ", "))
 		}
@@ -296,7 +311,8 @@ var Details = []output.Column[*argonv1.AppView]{
 		return output.Plain(output.Bytes(v.GetApp().GetSpec().GetTemplate().GetMemoryBytes()))
 	}},
 	{Name: "writable layer", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(output.Bytes(cmp.Or(v.GetApp().GetSpec().GetTemplate().GetContainer().GetWritableLayerBytes(), container.DefaultLayerBytes)))
+		return output.Plain(output.Bytes(cmp.Or(v.GetApp().GetSpec().GetTemplate().GetContainer().GetWritableLayerBytes(),
+			container.DefaultLayerBytes)))
 	}},
 	{Name: "pids limit", Value: func(v *argonv1.AppView) output.Cell {
 		return output.Number(cmp.Or(v.GetApp().GetSpec().GetTemplate().GetContainer().GetPidsLimit(), container.DefaultPidsLimit))

@@ -46,9 +46,11 @@ are lost with it.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVarP(&req.Follow, "follow", "f", false, "follow the log output")
-	cmd.Flags().Uint32VarP(&req.Lines, "lines", "n", 100, "number of recent lines to show per instance; 0 shows all, which is the default with --since")
+	cmd.Flags().Uint32VarP(&req.Lines, "lines", "n", 100,
+		"number of recent lines to show per instance; 0 shows all, which is the default with --since")
 	cmd.Flags().Uint32Var(&req.Instance, "instance", 0, "show only the logs of instance `N`")
-	cmd.Flags().BoolVar(&style.raw, "raw", false, "print the output unchanged: without instance numbers, and with standard error as a separate stream")
+	cmd.Flags().BoolVar(&style.raw, "raw", false,
+		"print the output unchanged: without instance numbers, and with standard error as a separate stream")
 	cmd.Flags().BoolVarP(&style.timestamps, "timestamps", "t", false, "show the time of each line")
 	cmd.Flags().Var(&since, "since", "show only lines after `TIME`: a duration such as 1h, or a date with an optional time")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -96,7 +98,8 @@ func appLog(ctx context.Context, sess *session.Session, c *client.Client, req *a
 func printAppLine(sess *session.Session, style logStyle, l *argonv1.ReadAppLogResponse) error {
 	if style.format != output.Table {
 		return events.PrintStreamed(sess, style.format, map[string]any{
-			"instance": l.GetInstance(), "time": l.GetTime().AsTime(), "line": string(l.GetLine()), "error": l.GetErrorStream(), "missing": l.GetMissing(),
+			"instance": l.GetInstance(), "time": l.GetTime().AsTime(), "line": string(l.GetLine()),
+			"error": l.GetErrorStream(), "missing": l.GetMissing(),
 		})
 	}
 	if l.GetMissing() != "" {
@@ -197,7 +200,9 @@ func (l *detachReader) Read(p []byte) (int, error) {
 
 // Exec runs a command in an app. The command reads its input from the "typed" reader and
 // writes to the session's output streams.
-func Exec(ctx context.Context, sess *session.Session, c *client.Client, start *argonv1.ExecInAppRequest_Start, typed io.Reader) (code int32, err error) {
+func Exec(
+	ctx context.Context, sess *session.Session, c *client.Client, start *argonv1.ExecInAppRequest_Start, typed io.Reader,
+) (code int32, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	in, _ := sess.In.(*os.File)

@@ -21,8 +21,10 @@ type hookFlags struct {
 
 func (h *hookFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&h.before, "backup-before", "", "run this shell `COMMAND` in each instance before a backup takes its snapshots; an empty value removes the hook")
-	f.StringVar(&h.after, "backup-after", "", "run this shell `COMMAND` in each instance after a backup has taken its snapshots or has failed; it may run more than once")
+	f.StringVar(&h.before, "backup-before", "",
+		"run this shell `COMMAND` in each instance before a backup takes its snapshots; an empty value removes the hook")
+	f.StringVar(&h.after, "backup-after", "",
+		"run this shell `COMMAND` in each instance after a backup has taken its snapshots or has failed; it may run more than once")
 	f.DurationVar(&h.timeout, "backup-timeout", 0, "time limit of each backup hook (default 1m)")
 }
 

@@ -39,12 +39,17 @@ func (l *lifecycleFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringVar(&l.probe, "health", "", "health check `PROBE` for each instance: "+probeSyntax+" (default: the image's HEALTHCHECK)")
 	f.DurationVar(&l.interval, "health-interval", 0, "time between health probes (default: the image's, or 5s)")
 	f.DurationVar(&l.timeout, "health-timeout", 0, "time limit of one health probe (default: the image's, or the interval but at least 5s)")
-	f.Uint32Var(&l.retries, "health-retries", 0, "mark an instance as unhealthy after `N` consecutive failed probes (default: the image's, or 3)")
-	f.DurationVar(&l.startPeriod, "health-start-period", 0, "time after an instance's start in which failed health probes are ignored (default: the image's, or 10s)")
-	f.DurationVar(&l.startInterval, "health-start-interval", 0, "time between health probes during the start period (default: the image's, or 200ms growing to 5s)")
+	f.Uint32Var(&l.retries, "health-retries", 0,
+		"mark an instance as unhealthy after `N` consecutive failed probes (default: the image's, or 3)")
+	f.DurationVar(&l.startPeriod, "health-start-period", 0,
+		"time after an instance's start in which failed health probes are ignored (default: the image's, or 10s)")
+	f.DurationVar(&l.startInterval, "health-start-interval", 0,
+		"time between health probes during the start period (default: the image's, or 200ms growing to 5s)")
 	f.BoolVar(&l.restart, "health-restart", true, "restart an instance that turns from healthy to unhealthy")
-	f.StringVar(&l.updateOrder, "update-order", "", "`ORDER` of a rolling update: start-first, stop-first or auto (default: auto, which starts first if the app is stateless and there is capacity)")
-	f.StringArrayVar(&l.dependsOn, "depends-on", nil, "delay the start until another app is ready, as `APP[:CONDITION][,optional]`; CONDITION is started (the default), healthy or completed (repeatable)")
+	f.StringVar(&l.updateOrder, "update-order", "",
+		"`ORDER` of a rolling update: start-first, stop-first or auto (default: auto, which starts first if the app is stateless and there is capacity)")
+	f.StringArrayVar(&l.dependsOn, "depends-on", nil,
+		"delay the start until another app is ready, as `APP[:CONDITION][,optional]`; CONDITION is started (the default), healthy or completed (repeatable)")
 	completion.Words(cmd, "update-order", "auto", "start-first", "stop-first")
 	completion.Flag(sess, cmd, "depends-on", completion.AppNames)
 }
@@ -52,7 +57,9 @@ func (l *lifecycleFlags) add(sess *session.Session, cmd *cobra.Command) {
 // read applies the given flags to a spec that has a container.
 func (l *lifecycleFlags) read(given func(string) bool, s *argonv1.AppSpec) (err error) {
 	if given("update-order") {
-		if s.UpdateOrder, err = cliflag.ParseEnum[argonv1.UpdateOrder](strings.TrimSuffix(l.updateOrder, "auto"), "start-first, stop-first or auto"); err != nil {
+		s.UpdateOrder, err = cliflag.ParseEnum[argonv1.UpdateOrder](strings.TrimSuffix(l.updateOrder, "auto"),
+			"start-first, stop-first or auto")
+		if err != nil {
 			return fmt.Errorf("--update-order %s: %w", l.updateOrder, err)
 		}
 	}

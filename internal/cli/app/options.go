@@ -38,10 +38,12 @@ func (o *optionFlags) add(cmd *cobra.Command) {
 	f.BoolVar(&o.plain.StdinOpen, "stdin-open", false, "keep standard input open instead of connecting it to /dev/null")
 	f.BoolVar(&o.plain.NoNewPrivileges, "no-new-privileges", false, "ignore setuid bits and file capabilities")
 	f.StringVar(&o.plain.StopSignal, "stop-signal", "", "stop instances with `SIGNAL` (default: the image's stop signal, or SIGTERM)")
-	f.StringVar(&o.plain.Hostname, "hostname", "", "host `NAME` inside the container, which may contain {instance} (default: the instance's name)")
+	f.StringVar(&o.plain.Hostname, "hostname", "",
+		"host `NAME` inside the container, which may contain {instance} (default: the instance's name)")
 	f.StringVar(&o.plain.DomainName, "domainname", "", "`DOMAIN` of the container's fully qualified host name")
 	f.Var(&o.shm, "shm-size", "size of /dev/shm (default: half of the memory limit, and at least 64MiB)")
-	f.StringArrayVar(&o.sysctls, "sysctl", nil, "set a namespaced kernel parameter, as `NAME=VALUE`, such as net.core.somaxconn=1024 (repeatable)")
+	f.StringArrayVar(&o.sysctls, "sysctl", nil,
+		"set a namespaced kernel parameter, as `NAME=VALUE`, such as net.core.somaxconn=1024 (repeatable)")
 	for i, l := range listOptions {
 		f.StringArrayVar(&o.lists[i], l.flag, nil, l.usage+" (repeatable)")
 	}
@@ -114,7 +116,9 @@ func formatOptions(c *argonv1.Container) string {
 		return ""
 	}
 	var flags []string
-	for flag, set := range map[string]bool{"init": c.GetInit(), "stdin-open": c.GetStdinOpen(), "no-new-privileges": c.GetNoNewPrivileges()} {
+	for flag, set := range map[string]bool{
+		"init": c.GetInit(), "stdin-open": c.GetStdinOpen(), "no-new-privileges": c.GetNoNewPrivileges(),
+	} {
 		if set {
 			flags = append(flags, "--"+flag)
 		}

@@ -16,7 +16,9 @@ func appProblem(v *argonv1.AppView) string {
 	}
 	for _, m := range v.GetInstances() {
 		// An instance with BeforeLoss is waiting for a lost server, where it may still be running.
-		if s := m.GetMachine().GetStatus(); s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil || s.GetUnhealthy() && s.GetReason() != "" {
+		s := m.GetMachine().GetStatus()
+		if s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil ||
+			s.GetUnhealthy() && s.GetReason() != "" {
 			return describeInstance(m.GetMachine())
 		}
 	}

@@ -206,40 +206,53 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.Var(&p.instances, "instances", "number of instances, or all for one on every server (default 1)")
 	f.BoolVar(&p.singleton, "singleton", false, "run exactly one instance, named after the app; two never run at the same time")
 	workload.AddPublish(cmd, &p.ports)
-	f.StringVar(&p.reloadSignal, "reload-signal", "", "send `SIGNAL`, such as SIGHUP, to instances when a secret file changes, instead of replacing them")
+	f.StringVar(&p.reloadSignal, "reload-signal", "",
+		"send `SIGNAL`, such as SIGHUP, to instances when a secret file changes, instead of replacing them")
 	p.options.add(cmd)
 	secret.AddFlags(cmd, &p.secrets, &p.envSecrets)
-	f.StringArrayVar(&p.shares, "share", nil, "mount a share in every instance, as `NAME:PATH[,ro|,seed]`, such as home:/var/www (repeatable)")
-	f.StringArrayVar(&p.volumes, "volume", nil, "mount a volume, as `NAME:PATH[,OPTION...]`, such as data:/var/data,size=20GiB (repeatable)")
-	f.StringArrayVar(&p.networks, "network", nil, "connect to the network `NAME[,OPTION...]`, with the options "+network.NICOptions+", dns-ipv6 (repeatable; default: the network named default)")
+	f.StringArrayVar(&p.shares, "share", nil,
+		"mount a share in every instance, as `NAME:PATH[,ro|,seed]`, such as home:/var/www (repeatable)")
+	f.StringArrayVar(&p.volumes, "volume", nil,
+		"mount a volume, as `NAME:PATH[,OPTION...]`, such as data:/var/data,size=20GiB (repeatable)")
+	f.StringArrayVar(&p.networks, "network", nil,
+		"connect to the network `NAME[,OPTION...]`, with the options "+network.NICOptions+
+			", dns-ipv6 (repeatable; default: the network named default)")
 	f.Var(&p.memory, "memory", "memory limit per instance; an instance that exceeds it is killed")
 	p.layer = cliflag.WholeSize{Bytes: container.DefaultLayerBytes, Bare: "GiB"}
 	f.Var(&p.layer, "writable-layer", "limit the data that each instance can write outside its volumes; 0 means the default")
-	f.Uint32Var(&p.pidsLimit, "pids-limit", container.DefaultPidsLimit, "limit each instance to `N` processes and threads, at least 32; 0 means the default")
+	f.Uint32Var(&p.pidsLimit, "pids-limit", container.DefaultPidsLimit,
+		"limit each instance to `N` processes and threads, at least 32; 0 means the default")
 	f.Uint32Var(&p.cpus, "cpus", 0, "reserve `N` CPUs for each instance")
 	f.Var(&p.cpuCap, "cpu-cap", "CPU limit per instance, such as 50% of one CPU; 0 means no limit")
 	f.Uint32Var(&p.cpuWeight, "cpu-weight", 0, "relative CPU weight under contention, 1 to 10000; the standard weight is 100")
 	f.Var(&p.networkRate, "network-rate", "bandwidth limit per instance, in bytes per second for each direction; 0 means no limit")
-	f.Uint32Var(&p.minAvailable, "min-available", 0, "keep `N` instances running while others are replaced or moved (default: all but one; 90% for apps with 20 or more instances)")
+	f.Uint32Var(&p.minAvailable, "min-available", 0,
+		"keep `N` instances running while others are replaced or moved (default: all but one; 90% for apps with 20 or more instances)")
 	f.StringVar(&p.user, "user", "", "run as `USER[:GROUP]` (default: the image's user)")
 	f.StringVar(&p.workDir, "workdir", "", "use `DIR` as the working directory (default: the image's)")
 	f.StringSliceVar(&p.capabilities, "cap-add", nil, "add the Linux capability `CAP`, such as SYS_PTRACE (repeatable)")
 	f.BoolVar(&p.terminal, "terminal", false, "allocate a terminal for use with argon app attach")
 	f.BoolVar(&p.readOnly, "read-only", false, "allow writes only to volumes and /tmp")
-	f.StringVar(&p.messagingGroup, "messaging-group", "", "share NATS subjects and streams with another `APP`, which must list this app in --allow-messaging")
-	f.StringSliceVar(&p.allowMessaging, "allow-messaging", nil, "allow another `APP` to join this app's messaging group and share its NATS subjects and streams (repeatable)")
+	f.StringVar(&p.messagingGroup, "messaging-group", "",
+		"share NATS subjects and streams with another `APP`, which must list this app in --allow-messaging")
+	f.StringSliceVar(&p.allowMessaging, "allow-messaging", nil,
+		"allow another `APP` to join this app's messaging group and share its NATS subjects and streams (repeatable)")
 	f.StringSliceVar(&p.denyMessaging, "deny-messaging", nil, "stop allowing another `APP` to join this app's messaging group (repeatable)")
 	f.StringVar(&p.zone, "zone", "", "run only on servers in `ZONE`")
 	f.StringToStringVar(&p.serverLabels, "on-label", nil, "run only on servers with the label `KEY=VALUE` (repeatable)")
 	f.BoolVar(&p.pin, "pin", false, "exclude the app's instances from automatic rebalancing")
-	f.BoolVar(&p.mayMove, "may-move", false, "allow rebalancing to restart instances on other servers, even if the cluster's --balance mode does not move workloads")
-	f.StringVar(&p.priority, "priority", workload.DefaultPriority, "scheduling priority when capacity is short: low, ordinary, high or highest")
-	f.StringVar(&p.onFailure, "on-failure", "", "failover `POLICY` when an instance's server is lost: restart, stay on that server, or auto (default: auto, which stays with a local volume and otherwise restarts)")
+	f.BoolVar(&p.mayMove, "may-move", false,
+		"allow rebalancing to restart instances on other servers, even if the cluster's --balance mode does not move workloads")
+	f.StringVar(&p.priority, "priority", workload.DefaultPriority,
+		"scheduling priority when capacity is short: low, ordinary, high or highest")
+	f.StringVar(&p.onFailure, "on-failure", "",
+		"failover `POLICY` when an instance's server is lost: restart, stay on that server, or auto (default: auto, which stays with a local volume and otherwise restarts)")
 	completion.Words(cmd, "on-failure", "auto", "restart", "stay")
 	p.lifecycle.add(sess, cmd)
 	f.DurationVar(&p.stopTimeout, "stop-timeout", 0, "time for an instance to exit before it is killed (default 10s)")
 	f.DurationVar(&p.updateDeadline, "update-deadline", 0, "time for each new instance to become healthy during an update (default 2m)")
-	f.StringVar(&p.onUpdateFailure, "on-update-failure", "", "`ACTION` after a failed update: rollback, pause or auto (default: auto, which pauses if the app has volumes and otherwise rolls back)")
+	f.StringVar(&p.onUpdateFailure, "on-update-failure", "",
+		"`ACTION` after a failed update: rollback, pause or auto (default: auto, which pauses if the app has volumes and otherwise rolls back)")
 	completion.Words(cmd, "on-update-failure", "auto", "rollback", "pause")
 	f.BoolVar(&p.job, "job", false, "run the app as a batch job, whose tasks exit when they are done")
 	f.Uint32Var(&p.tasks.Tasks, "tasks", 1, "number of tasks in a job; each task gets its number in ARGON_INSTANCE")
@@ -248,7 +261,8 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.DurationVar(&p.taskTimeout, "task-timeout", 0, "maximum run time of each task of a job")
 	f.StringVar(&p.tasks.Schedule, "schedule", "", "run the job on a cron `SCHEDULE`, such as \"0 3 * * *\"")
 	f.StringVar(&p.tasks.TimeZone, "time-zone", "", "time zone for --schedule, such as Europe/Berlin (default UTC)")
-	f.BoolVar(&p.tasks.Replace, "replace", false, "if a cron job is still running at its next scheduled time, replace that run instead of skipping the new one")
+	f.BoolVar(&p.tasks.Replace, "replace", false,
+		"if a cron job is still running at its next scheduled time, replace that run instead of skipping the new one")
 	imagecmd.AddPullFlag(cmd, &p.pull)
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
 	completion.Flag(sess, cmd, "network", completion.Names[*argonv1.Network])
@@ -302,7 +316,9 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 		s.AllowMessaging = slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.GetAllowMessaging(), p.allowMessaging))))
 	})
 	set("deny-messaging", func() {
-		s.AllowMessaging = slices.DeleteFunc(s.GetAllowMessaging(), func(name string) bool { return slices.Contains(p.denyMessaging, name) })
+		s.AllowMessaging = slices.DeleteFunc(s.GetAllowMessaging(), func(name string) bool {
+			return slices.Contains(p.denyMessaging, name)
+		})
 	})
 	set("terminal", func() { c.Terminal = p.terminal })
 	set("read-only", func() { c.ReadOnly = p.readOnly })
@@ -323,12 +339,16 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 		}
 	}
 	if given("on-failure") {
-		if of.OnFailure, err = cliflag.ParseEnum[argonv1.FailoverPolicy](strings.TrimSuffix(p.onFailure, "auto"), "restart, stay or auto"); err != nil {
+		of.OnFailure, err = cliflag.ParseEnum[argonv1.FailoverPolicy](strings.TrimSuffix(p.onFailure, "auto"),
+			"restart, stay or auto")
+		if err != nil {
 			return command.Usagef(cmd, "--on-failure %s: %v", p.onFailure, err)
 		}
 	}
 	if given("on-update-failure") {
-		if s.OnUpdateFailure, err = cliflag.ParseEnum[argonv1.OnUpdateFailure](strings.TrimSuffix(p.onUpdateFailure, "auto"), "rollback, pause or auto"); err != nil {
+		s.OnUpdateFailure, err = cliflag.ParseEnum[argonv1.OnUpdateFailure](strings.TrimSuffix(p.onUpdateFailure,
+			"auto"), "rollback, pause or auto")
+		if err != nil {
 			return command.Usagef(cmd, "--on-update-failure %s: %v", p.onUpdateFailure, err)
 		}
 	}

@@ -39,7 +39,8 @@ func (r *removeFlags) add(cmd *cobra.Command) {
 	f.StringArrayVar(&r.networks, "remove-network", nil, "leave the network with this `NAME` (repeatable)")
 	f.StringArrayVar(&r.env, "remove-env", nil, "remove the environment variable with this `NAME` (repeatable)")
 	f.StringSliceVar(&r.capabilities, "remove-cap", nil, "remove the added Linux capability `CAP` (repeatable)")
-	f.StringArrayVar(&r.secrets, "remove-secret", nil, "remove a secret file, given by its secret's name or its path, as `SECRET|PATH` (repeatable)")
+	f.StringArrayVar(&r.secrets, "remove-secret", nil,
+		"remove a secret file, given by its secret's name or its path, as `SECRET|PATH` (repeatable)")
 	f.StringArrayVar(&r.envSecrets, "remove-env-secret", nil, "remove the secret environment variable with this `NAME` (repeatable)")
 	f.StringArrayVar(&r.serverLabels, "remove-on-label", nil, "stop requiring the server label with this `KEY` (repeatable)")
 }
@@ -50,14 +51,22 @@ func (r *removeFlags) apply(s *argonv1.AppSpec) error {
 	of, c := s.GetTemplate(), s.GetTemplate().GetContainer()
 	return cmp.Or(
 		r.options.apply(c),
-		cliflag.RemoveEntries(&s.Volumes, "remove-volume", r.volumes, func(v *argonv1.AppVolume) []string { return []string{v.GetName(), v.GetPath()} }),
-		cliflag.RemoveEntries(&s.DependsOn, "remove-depends-on", r.dependencies, func(d *argonv1.AppDependency) []string { return []string{d.GetApp()} }),
-		cliflag.RemoveEntries(&of.Shares, "remove-share", r.shares, func(m *argonv1.ShareMount) []string { return []string{m.GetName(), m.GetPath()} }),
+		cliflag.RemoveEntries(&s.Volumes, "remove-volume", r.volumes, func(v *argonv1.AppVolume) []string {
+			return []string{v.GetName(), v.GetPath()}
+		}),
+		cliflag.RemoveEntries(&s.DependsOn, "remove-depends-on", r.dependencies,
+			func(d *argonv1.AppDependency) []string { return []string{d.GetApp()} }),
+		cliflag.RemoveEntries(&of.Shares, "remove-share", r.shares, func(m *argonv1.ShareMount) []string {
+			return []string{m.GetName(), m.GetPath()}
+		}),
 		cliflag.RemoveEntries(&of.Ports, "unpublish", expandPortRanges(r.ports), func(p *argonv1.PublishedPort) []string {
 			return []string{strings.TrimSuffix(portKey(p), "/tcp"), portKey(p), workload.FormatPorts([]*argonv1.PublishedPort{p})}
 		}),
-		cliflag.RemoveEntries(&of.Networks, "remove-network", r.networks, func(n *argonv1.NetworkInterface) []string { return []string{n.GetNetworkId()} }),
-		cliflag.RemoveEntries(&c.Capabilities, "remove-cap", capabilityNames(r.capabilities), func(name string) []string { return []string{name} }),
+		cliflag.RemoveEntries(&of.Networks, "remove-network", r.networks, func(n *argonv1.NetworkInterface) []string {
+			return []string{n.GetNetworkId()}
+		}),
+		cliflag.RemoveEntries(&c.Capabilities, "remove-cap", capabilityNames(r.capabilities),
+			func(name string) []string { return []string{name} }),
 		cliflag.RemoveEntries(&c.Environment, "remove-env", r.env, func(e string) []string { return []string{envKey(e)} }),
 		cliflag.RemoveEntries(&c.Secrets, "remove-secret", r.secrets, func(u *argonv1.SecretRef) []string {
 			if u.GetVariable() != "" {
@@ -65,7 +74,9 @@ func (r *removeFlags) apply(s *argonv1.AppSpec) error {
 			}
 			return []string{u.GetName(), u.GetPath()}
 		}),
-		cliflag.RemoveEntries(&c.Secrets, "remove-env-secret", r.envSecrets, func(u *argonv1.SecretRef) []string { return []string{u.GetVariable()} }),
+		cliflag.RemoveEntries(&c.Secrets, "remove-env-secret", r.envSecrets, func(u *argonv1.SecretRef) []string {
+			return []string{u.GetVariable()}
+		}),
 		cliflag.RemoveKeys(s.GetServerLabels(), "remove-on-label", r.serverLabels),
 	)
 }
@@ -104,7 +115,9 @@ func SecretKey(u *argonv1.SecretRef) string {
 }
 
 // editApp applies the flags of `app update` to s. networks maps network IDs to names.
-func editApp(cmd *cobra.Command, args []string, flags *appFlags, remove *removeFlags, s *argonv1.AppSpec, networks map[string]string) error {
+func editApp(
+	cmd *cobra.Command, args []string, flags *appFlags, remove *removeFlags, s *argonv1.AppSpec, networks map[string]string,
+) error {
 	for _, n := range s.GetTemplate().GetNetworks() {
 		n.NetworkId = cmp.Or(networks[n.GetNetworkId()], n.GetNetworkId())
 	}

@@ -26,7 +26,10 @@ func awaitApp(ctx context.Context, sess *session.Session, c *client.Client, name
 
 // awaitRevision is like awaitApp, but also returns an error if the app's update to the given
 // revision or a later one has already failed.
-func awaitRevision(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait, f output.Format) error {
+func awaitRevision(
+	ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait,
+	f output.Format,
+) error {
 	v, err := Follow(ctx, sess, c, name, revision, wait)
 	if err != nil {
 		return err
@@ -35,7 +38,9 @@ func awaitRevision(ctx context.Context, sess *session.Session, c *client.Client,
 }
 
 // Follow watches an app until it reaches its desired state, fails, or the wait times out.
-func Follow(ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait) (*argonv1.AppView, error) {
+func Follow(
+	ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait,
+) (*argonv1.AppView, error) {
 	w := &appWait{name: name, revision: revision, flags: wait}
 	return w.run(ctx, sess, c)
 }
@@ -123,7 +128,8 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 	w.revision = cmp.Or(w.revision, app.GetRevision())
 	for _, r := range app.GetHistory() {
 		if r.GetFailure() != "" && r.GetRevision() >= w.revision {
-			return false, fmt.Errorf("%s %s: update failed, rolling back: %s (see `argon app logs %s`)", noun, w.name, r.GetFailure(), w.name)
+			return false, fmt.Errorf("%s %s: update failed, rolling back: %s (see `argon app logs %s`)",
+				noun, w.name, r.GetFailure(), w.name)
 		}
 	}
 	if w.onlyStart && (app.GetSpec().GetJob() != nil || app.GetWaitingFor() != "") {
@@ -131,12 +137,14 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 	}
 	if w.flags.NoWait || w.isStable(v, now) {
 		if v.GetFailed() > 0 && app.GetRunEnded() != nil {
-			return false, fmt.Errorf("%s %s: %d of %d tasks have failed (see `argon app show %s`)", noun, w.name, v.GetFailed(), v.GetDesired(), w.name)
+			return false, fmt.Errorf("%s %s: %d of %d tasks have failed (see `argon app show %s`)",
+				noun, w.name, v.GetFailed(), v.GetDesired(), w.name)
 		}
 		return true, nil
 	}
 	if app.GetUpdatePaused() && (w.flags.Timeout == 0 || w.failedPermanently(v, now)) {
-		return false, fmt.Errorf("%s %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[2]s`; to go back, run `argon app rollback %[2]s`)", noun, w.name, app.GetProblem())
+		return false, fmt.Errorf("%s %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[2]s`; to go back, run `argon app rollback %[2]s`)",
+			noun, w.name, app.GetProblem())
 	}
 	if looks := progressLine(v); looks != w.lastProgress {
 		w.lastProgress, w.changed = looks, now
@@ -146,7 +154,8 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" {
 			why = describeInstance(m.GetMachine())
 		} else if why == "" && s.GetUnhealthy() {
-			why = fmt.Sprintf("instance %d is failing its health check: see `argon app logs %s`", m.GetMachine().GetInstanceOf().GetNumber(), w.name)
+			why = fmt.Sprintf("instance %d is failing its health check: see `argon app logs %s`",
+				m.GetMachine().GetInstanceOf().GetNumber(), w.name)
 		}
 	}
 	if !w.failedPermanently(v, now) {
@@ -156,9 +165,12 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 		}
 		switch {
 		case w.flags.Timeout > 0 && now.Sub(w.started) >= w.flags.Timeout:
-			return false, fmt.Errorf("%s %s: %d of %d instances running after %v: %s", noun, w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout, cmp.Or(why, "see `argon app show "+w.name+"`"))
+			return false, fmt.Errorf("%s %s: %d of %d instances running after %v: %s",
+				noun, w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout,
+				cmp.Or(why, "see `argon app show "+w.name+"`"))
 		case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
-			return false, fmt.Errorf("%s %s: %d of %d instances running, with no progress for %v: %s", noun, w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
+			return false, fmt.Errorf("%s %s: %d of %d instances running, with no progress for %v: %s",
+				noun, w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
 		}
 		return false, nil
 	}
@@ -169,7 +181,8 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 // count as permanent.
 func (w *appWait) failedPermanently(v *argonv1.AppView, now time.Time) bool {
 	for _, m := range v.GetInstances() {
-		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED && (!v.GetApp().GetUpdating() || v.GetApp().GetUpdatePaused()) {
+		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED &&
+			(!v.GetApp().GetUpdating() || v.GetApp().GetUpdatePaused()) {
 			if w.failingSince.IsZero() {
 				w.failingSince = now
 			}
@@ -197,9 +210,11 @@ func AtDesiredState(v *argonv1.AppView) bool {
 }
 
 func progressLine(v *argonv1.AppView) string {
-	line := fmt.Sprintf("%s %s: %d of %d instances running", record.AppNoun(v.GetApp()), v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
+	line := fmt.Sprintf("%s %s: %d of %d instances running",
+		record.AppNoun(v.GetApp()), v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
 	if v.GetApp().GetSpec().GetJob() != nil {
-		line = fmt.Sprintf("app %s: %d of %d tasks done, %d running, %d failed", v.GetApp().GetMeta().GetName(), v.GetDone(), v.GetDesired(), v.GetHealthy(), v.GetFailed())
+		line = fmt.Sprintf("app %s: %d of %d tasks done, %d running, %d failed",
+			v.GetApp().GetMeta().GetName(), v.GetDone(), v.GetDesired(), v.GetHealthy(), v.GetFailed())
 	}
 	if v.GetApp().GetUpdating() {
 		old := 0

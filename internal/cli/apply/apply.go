@@ -144,7 +144,8 @@ type input struct {
 
 func (in *input) addFlags(cmd *cobra.Command) {
 	in.source.addFlags(cmd)
-	cmd.Flags().BoolVar(&in.prune, "prune", false, "remove resources that match --selector, or belong to the Compose project, and are not in the files")
+	cmd.Flags().BoolVar(&in.prune, "prune", false,
+		"remove resources that match --selector, or belong to the Compose project, and are not in the files")
 	cmd.Flags().StringToStringVarP(&in.selector, "selector", "l", nil, "prune only resources with the label `KEY=VALUE` (repeatable)")
 	imagecmd.AddPullFlag(cmd, &in.pull)
 	in.cmd = cmd
@@ -184,7 +185,9 @@ func (in *input) request(ctx context.Context, sess *session.Session) (*argonv1.P
 }
 
 // printPlan asks the server which changes a request would cause, and prints those changes.
-func printPlan(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.PlanApplyRequest) (*argonv1.PlanApplyResponse, error) {
+func printPlan(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.PlanApplyRequest,
+) (*argonv1.PlanApplyResponse, error) {
 	plan, err := planWithArchives(ctx, c, req)
 	if err != nil {
 		return nil, confirm.ExplainProtection(err)

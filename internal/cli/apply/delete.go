@@ -47,7 +47,8 @@ kept. Removing data or a machine requires confirmation.`,
 		},
 	}
 	from.addFlags(cmd)
-	cmd.Flags().StringToStringVarP(&selector, "selector", "l", nil, "remove the resources with the label `KEY=VALUE` instead of reading files (repeatable)")
+	cmd.Flags().StringToStringVarP(&selector, "selector", "l", nil,
+		"remove the resources with the label `KEY=VALUE` instead of reading files (repeatable)")
 	cmd.Flags().BoolVar(&volumes, "volumes", false, "also remove volumes and shares, with all their data")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the removals without making them")
 	yes.Add(cmd)
@@ -67,7 +68,10 @@ kept. Removing data or a machine requires confirmation.`,
 	return cmd
 }
 
-func deleteResources(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.PlanApplyRequest, dryRun bool, yes confirm.Flag) error {
+func deleteResources(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.PlanApplyRequest, dryRun bool,
+	yes confirm.Flag,
+) error {
 	plan, err := printPlan(ctx, sess, c, req)
 	if err != nil {
 		return err

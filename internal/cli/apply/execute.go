@@ -109,14 +109,21 @@ func confirmRemovals(ctx context.Context, sess *session.Session, removals []*arg
 	if i := slices.IndexFunc(removals, (*argonv1.PruneStep).GetRunning); i >= 0 && !force {
 		return fmt.Errorf("prune %s: it is running: stop it first, or pass --force", title(removals[i].GetResource()))
 	}
-	warning := fmt.Sprintf("pruning permanently removes %s, including the data of any listed volumes", english.Plural(len(removals), "resource", ""))
+	warning := fmt.Sprintf("pruning permanently removes %s, including the data of any listed volumes",
+		english.Plural(len(removals), "resource", ""))
 	return confirm.Ask(ctx, sess, yes, []string{warning}, "prune")
 }
 
 // prune removes resources in order, and stops at the first failure. Like the rm commands, it asks
 // for confirmation before destroying snapshots, checkpoints or keys.
-func prune(ctx context.Context, sess *session.Session, c *client.Client, plan *argonv1.PlanApplyRequest, removals []*argonv1.PruneStep, force bool, yes confirm.Flag) error {
-	req := &argonv1.PruneRequest{Files: plan.GetFiles(), Selector: plan.GetPruneSelector(), Delete: plan.GetDelete(), KeepData: plan.GetKeepData(), Force: force}
+func prune(
+	ctx context.Context, sess *session.Session, c *client.Client, plan *argonv1.PlanApplyRequest,
+	removals []*argonv1.PruneStep, force bool, yes confirm.Flag,
+) error {
+	req := &argonv1.PruneRequest{
+		Files: plan.GetFiles(), Selector: plan.GetPruneSelector(), Delete: plan.GetDelete(),
+		KeepData: plan.GetKeepData(), Force: force,
+	}
 	for _, r := range removals {
 		req.Kind, req.Name, req.Revision = r.GetResource().GetKind(), r.GetResource().GetName(), r.GetRevision()
 		err := confirm.Remove(ctx, sess, yes, req.GetKind(), req.GetName(), func(accepted []string) error {

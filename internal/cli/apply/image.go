@@ -75,7 +75,9 @@ func planWithArchives(ctx context.Context, c *client.Client, req *argonv1.PlanAp
 
 // prepareImages runs the steps for registry logins, and then imports all images, so that a failed
 // import changes no workload. It returns the remaining steps, with the names of their images.
-func prepareImages(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, steps []*argonv1.ApplyStep) (rest []*argonv1.ApplyStep, err error) {
+func prepareImages(
+	ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, steps []*argonv1.ApplyStep,
+) (rest []*argonv1.ApplyStep, err error) {
 	var logins []*argonv1.ApplyStep
 	for _, s := range steps {
 		if s.GetResource().GetKind() == apply.KindRegistry {
@@ -98,12 +100,16 @@ func prepareImages(ctx context.Context, sess *session.Session, c *client.Client,
 }
 
 // importImage imports the image that a step needs, if necessary, and returns its name.
-func importImage(ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, s *argonv1.ApplyStep) (string, error) {
+func importImage(
+	ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, s *argonv1.ApplyStep,
+) (string, error) {
 	i := s.GetImage()
 	if i.GetFormat() == "" {
 		return imagecmd.Resolve(ctx, sess, c, i.GetSource())
 	}
-	from := imagecmd.AppSource{Source: i.GetSource(), Format: image.Format(i.GetFormat()), Pull: i.GetPull(), Workload: s.GetResource().GetName()}
+	from := imagecmd.AppSource{
+		Source: i.GetSource(), Format: image.Format(i.GetFormat()), Pull: i.GetPull(), Workload: s.GetResource().GetName(),
+	}
 	if path := archivePath(i); path != "" {
 		digest, err := archiveDigest(files, i)
 		if err != nil {

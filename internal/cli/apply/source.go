@@ -25,9 +25,11 @@ type source struct {
 
 func (s *source) addFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringArrayVarP(&s.paths, "file", "f", nil, "read documents or a Compose project from `FILE|DIR`, or - for standard input (repeatable)")
+	flags.StringArrayVarP(&s.paths, "file", "f", nil,
+		"read documents or a Compose project from `FILE|DIR`, or - for standard input (repeatable)")
 	flags.StringVar(&s.compose.Name, "name", "", "use `NAME` as the name of the Compose project")
-	flags.StringArrayVar(&s.compose.EnvFiles, "env-file", nil, "read the variables for Compose files from `FILE` instead of .env (repeatable)")
+	flags.StringArrayVar(&s.compose.EnvFiles, "env-file", nil,
+		"read the variables for Compose files from `FILE` instead of .env (repeatable)")
 	flags.StringArrayVar(&s.compose.Profiles, "profile", nil, "enable the Compose profile `NAME` (repeatable)")
 	completion.Files(cmd, "file")
 	completion.Files(cmd, "env-file")

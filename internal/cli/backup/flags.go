@@ -73,7 +73,8 @@ type locationFlags struct {
 
 func (l *locationFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&l.credentialsFile, "credentials-file", "", "read the credentials from `FILE`: ACCESS_KEY:SECRET_KEY for S3, or a private key or password for SFTP")
+	f.StringVar(&l.credentialsFile, "credentials-file", "",
+		"read the credentials from `FILE`: ACCESS_KEY:SECRET_KEY for S3, or a private key or password for SFTP")
 	f.StringVar(&l.endpoint, "endpoint", "", "`URL` of the S3 server (default: Amazon S3)")
 	f.StringVar(&l.region, "region", "", "`REGION` of the S3 bucket")
 	f.StringVar(&l.caFile, "ca-file", "", "verify the S3 server with the PEM certificates in `FILE` instead of the system's")

@@ -132,7 +132,8 @@ func (f *follower) detached(cause error, jobs []job) error {
 	if len(jobs) > 1 {
 		return fmt.Errorf("%s; the jobs continue: see `argon backup job ls`", why)
 	}
-	return fmt.Errorf("%s; the job continues: follow it with `argon backup job wait %s`, or stop it with `argon backup job cancel %[2]s`", why, jobs[0].GetMeta().GetName())
+	return fmt.Errorf("%s; the job continues: follow it with `argon backup job wait %s`, or stop it with `argon backup job cancel %[2]s`",
+		why, jobs[0].GetMeta().GetName())
 }
 
 // report prints a job's warnings, its entries, and its result unless that is an error.

@@ -27,7 +27,8 @@ func jobCommand(sess *session.Session) *cobra.Command {
 
 func jobListCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List jobs, oldest first", Example: "  argon backup job ls\n  argon backup job ls --state failed", Args: command.NoArgs,
+		Use: "ls", Short: "List jobs, oldest first",
+		Example: "  argon backup job ls\n  argon backup job ls --state failed", Args: command.NoArgs,
 	}
 	f, req := cliflag.AddFormat(cmd), &argonv1.ListBackupJobsRequest{}
 	cliflag.AddEnum(cmd, &req.States, "state", "in this `STATE`")
@@ -64,7 +65,8 @@ func jobShowCommand(sess *session.Session) *cobra.Command {
 
 func jobWaitCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "wait ID", Short: "Follow a job until it ends", Long: "Shows a job's progress and result. The command fails unless the job succeeds.",
+		Use: "wait ID", Short: "Follow a job until it ends",
+		Long:    "Shows a job's progress and result. The command fails unless the job succeeds.",
 		Example: "  argon backup job wait 01jb8w5d3kq7r2m9x4t6v0c1ze",
 		Args:    command.Takes("ID"), ValidArgsFunction: completion.Args(sess, jobNames),
 	}

@@ -71,7 +71,8 @@ func (k *keyFlags) obtain(ctx context.Context, c *client.Client, name string) (s
 	case k.init:
 		return "", command.Usagef(k.cmd, "--init requires --key-file")
 	case k.saveTo == "" && (!output.IsTerminal(k.sess.In) || !output.IsTerminal(k.sess.Err)):
-		return "", command.Usagef(k.cmd, "a recovery key is shown only on a terminal; pass --save-key FILE for a new repository, or --key-file FILE for an existing one")
+		return "", command.Usagef(k.cmd,
+			"a recovery key is shown only on a terminal; pass --save-key FILE for a new repository, or --key-file FILE for an existing one")
 	}
 	_, err := c.Backups.GetBackupTarget(ctx, &argonv1.GetBackupTargetRequest{Name: name})
 	if unused, err := watch.IsNotFound(err); !unused {
@@ -96,7 +97,10 @@ func (k *keyFlags) afterFailure(err error) {
 	switch {
 	case k.file != "":
 	case !rejected(err):
-		k.sess.Warn([]string{"keep the recovery key, because the repository may have been created: retry with --init --key-file " + cmp.Or(k.saveTo, "FILE")})
+		k.sess.Warn([]string{
+			"keep the recovery key, because the repository may have been created: retry with --init --key-file " +
+				cmp.Or(k.saveTo, "FILE"),
+		})
 	case k.saveTo == "":
 		fmt.Fprintln(k.sess.Err, "the recovery key was not used: discard your copy")
 	default:

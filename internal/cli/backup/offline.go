@@ -105,7 +105,8 @@ func (r *repository) verify(ctx context.Context, f output.Format, name string) e
 		warn(r.sess, []string{fmt.Sprintf("backup %s: %v", id, res.Damaged[id])})
 	}
 	if res.RecordErr != nil {
-		j.Warnings = append(j.Warnings, fmt.Sprintf("the damage was not recorded, so the next backup will not repair it: %v", res.RecordErr))
+		j.Warnings = append(j.Warnings,
+			fmt.Sprintf("the damage was not recorded, so the next backup will not repair it: %v", res.RecordErr))
 	}
 	return r.report(f, j)
 }
@@ -204,7 +205,9 @@ func (r *repository) prune(ctx context.Context, f output.Format, expired []*argo
 	}
 	j.Result = fmt.Sprintf(summary, english.Plural(len(expired), "backup", ""), output.Bytes(uint64(res.FreedBytes)))
 	if res.DeferredBytes > 0 {
-		j.Warnings = append(j.Warnings, fmt.Sprintf("%s of unused chunks remain, because a backup or a restore is running: prune again later", output.Bytes(uint64(res.DeferredBytes))))
+		j.Warnings = append(j.Warnings,
+			fmt.Sprintf("%s of unused chunks remain, because a backup or a restore is running: prune again later",
+				output.Bytes(uint64(res.DeferredBytes))))
 	}
 	return r.report(f, j)
 }

@@ -35,14 +35,19 @@ type repository struct {
 
 // addOffline adds --repository and its related flags. If --repository is given, run replaces the
 // command's RunE. ownFlags names further flags that require --repository.
-func addOffline(sess *session.Session, cmd *cobra.Command, run func(ctx context.Context, r *repository, args []string) error, ownFlags ...string) {
+func addOffline(
+	sess *session.Session, cmd *cobra.Command, run func(ctx context.Context, r *repository, args []string) error,
+	ownFlags ...string,
+) {
 	var location locationFlags
 	r, f, online := &repository{sess: sess}, cmd.Flags(), cmd.RunE
 	f.StringVar(&r.spec.Url, "repository", "", "open the repository at this `URL` or directory directly, without a cluster")
 	keyFile := f.String("key-file", "", "open the repository with the recovery key in `FILE`")
 	location.add(cmd)
 	completion.Files(cmd, "repository", "key-file")
-	flags := append([]string{"repository", "key-file", "credentials-file", "endpoint", "region", "ca-file", "host-key", "as-of"}, ownFlags...)
+	flags := append([]string{
+		"repository", "key-file", "credentials-file", "endpoint", "region", "ca-file", "host-key", "as-of",
+	}, ownFlags...)
 	var common []string
 	f.VisitAll(func(flag *pflag.Flag) {
 		if !slices.Contains(flags, flag.Name) {
@@ -141,7 +146,10 @@ func (r *repository) find(ctx context.Context, name string) (*argonv1.Backup, er
 	case err != nil || name == "" || b == nil:
 		return nil, cmp.Or(err, notFound)
 	case slices.ContainsFunc(list, func(other *argonv1.Backup) bool { return other.GetClusterId() != b.GetClusterId() }):
-		warn(r.sess, []string{fmt.Sprintf("several clusters have backups of %s; using %s from cluster %s", name, b.GetId(), b.GetClusterName())})
+		warn(r.sess, []string{
+			fmt.Sprintf("several clusters have backups of %s; using %s from cluster %s",
+				name, b.GetId(), b.GetClusterName()),
+		})
 	}
 	return b, nil
 }

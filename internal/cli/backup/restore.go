@@ -158,7 +158,8 @@ func addDataOptions(sess *session.Session, cmd *cobra.Command) *argonv1.RestoreO
 
 func addRestoreOptions(sess *session.Session, cmd *cobra.Command) *argonv1.RestoreOptions {
 	o, f := addDataOptions(sess, cmd), cmd.Flags()
-	f.BoolVar(&o.Replace, "replace", false, "replace a stopped workload or an unused volume of the same name; the old volumes are kept under new names")
+	f.BoolVar(&o.Replace, "replace", false,
+		"replace a stopped workload or an unused volume of the same name; the old volumes are kept under new names")
 	f.BoolVar(&o.KeepAddresses, "keep-addresses", false, "keep the MAC and IP addresses, and fail if they are in use")
 	f.BoolVar(&o.Stopped, "stopped", false, "do not start the restored workloads")
 	f.StringVar(&o.Network, "network", "", "connect all NICs to this existing `NETWORK`")

@@ -25,7 +25,8 @@ import (
 func targetCommand(sess *session.Session) *cobra.Command {
 	return command.Group("target", "Manage the repositories that store backups",
 		"  argon backup target add nas /mnt/nas/argon --save-key nas.key\n  argon backup target ls",
-		targetAddCommand(sess), targetListCommand(sess), targetShowCommand(sess), targetSetCommand(sess), targetRemoveCommand(sess), keygenCommand(sess))
+		targetAddCommand(sess), targetListCommand(sess), targetShowCommand(sess), targetSetCommand(sess),
+		targetRemoveCommand(sess), keygenCommand(sess))
 }
 
 func targetAddCommand(sess *session.Session) *cobra.Command {
@@ -48,7 +49,9 @@ For a new repository, the command shows a new key, or writes it to a file with
 	f, flags, key := cliflag.AddFormat(cmd), addTargetFlags(sess, cmd), addKeyFlags(sess, cmd)
 	command.GroupFlags(cmd, targetFlagGroups)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
-		req := &argonv1.CreateBackupTargetRequest{Name: args[0], Spec: &flags.spec, CredentialsSecret: flags.secret, Existing: key.existing()}
+		req := &argonv1.CreateBackupTargetRequest{
+			Name: args[0], Spec: &flags.spec, CredentialsSecret: flags.secret, Existing: key.existing(),
+		}
 		req.Spec.Url = args[1]
 		if req.Credentials, err = flags.location.read(req.Spec, sess.Now()); err != nil {
 			return err
@@ -112,7 +115,9 @@ replaces the list of projects.`,
 	cmd.Flags().StringVar(&flags.spec.Url, "url", "", "the `URL` to which the repository has been moved")
 	command.GroupFlags(cmd, targetFlagGroups)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
-		req := &argonv1.SetBackupTargetRequest{Name: args[0], Spec: &flags.spec, CredentialsSecret: flags.secret, UpdateMask: changedFields(cmd, targetFields)}
+		req := &argonv1.SetBackupTargetRequest{
+			Name: args[0], Spec: &flags.spec, CredentialsSecret: flags.secret, UpdateMask: changedFields(cmd, targetFields),
+		}
 		if req.Credentials, err = flags.location.read(req.Spec, sess.Now()); err != nil {
 			return err
 		}
@@ -144,11 +149,14 @@ stay in the repositories. Without a terminal, the command requires --yes.`,
 			if err != nil {
 				return err
 			}
-			loss := "removing backup target " + name + " deletes the cluster's copy of the recovery key: only your own copy can then read the backups"
+			loss := "removing backup target " + name +
+				" deletes the cluster's copy of the recovery key: only your own copy can then read the backups"
 			if err := confirm.Ask(ctx, sess, yes, output.Wrap(loss, output.HelpWidth), name); err != nil {
 				return err
 			}
-			_, err = c.Backups.RemoveBackupTarget(ctx, &argonv1.RemoveBackupTargetRequest{Name: name, Revision: res.GetTarget().GetMeta().GetRevision()})
+			_, err = c.Backups.RemoveBackupTarget(ctx, &argonv1.RemoveBackupTargetRequest{
+				Name: name, Revision: res.GetTarget().GetMeta().GetRevision(),
+			})
 			return err
 		})
 	})
@@ -181,12 +189,15 @@ func addTargetFlags(sess *session.Session, cmd *cobra.Command) *targetFlags {
 	t.location.add(cmd)
 	f.StringVar(&t.secret, "credentials", "", "copy the credentials from the secret with this `NAME` in the default project")
 	f.BoolVar(&t.spec.AppendOnly, "append-only", false, "never remove backups or chunks; for credentials that cannot delete")
-	f.Func("object-lock", "protect each backup with S3 Object Lock for this `PERIOD`, such as 30d; nobody can shorten a lock", t.setObjectLock)
+	f.Func("object-lock", "protect each backup with S3 Object Lock for this `PERIOD`, such as 30d; nobody can shorten a lock",
+		t.setObjectLock)
 	f.StringSliceVar(&t.spec.Projects, "allow-project", nil, "let the members of this `PROJECT` use the target (repeatable)")
 	addBandwidth(cmd, &t.spec.BytesPerSecond, "no limit")
 	f.Uint32Var(&t.spec.MaxJobs, "max-jobs", 0, "run at most `N` backups at once (initially 4)")
-	f.StringVar(&t.spec.VerifySchedule, "verify-schedule", "", "verify the backups on this `CRON` schedule in UTC, or \"never\" (initially weekly)")
-	f.StringVar(&t.spec.PruneSchedule, "prune-schedule", "", "prune the backups on this `CRON` schedule in UTC, or \"never\" (initially daily)")
+	f.StringVar(&t.spec.VerifySchedule, "verify-schedule", "",
+		"verify the backups on this `CRON` schedule in UTC, or \"never\" (initially weekly)")
+	f.StringVar(&t.spec.PruneSchedule, "prune-schedule", "",
+		"prune the backups on this `CRON` schedule in UTC, or \"never\" (initially daily)")
 	cmd.MarkFlagsMutuallyExclusive("credentials", "credentials-file")
 	completion.Flag(sess, cmd, "credentials", completion.SecretNames)
 	completion.Flag(sess, cmd, "allow-project", completion.ProjectNames)

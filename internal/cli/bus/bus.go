@@ -136,7 +136,8 @@ with the same name reuses it.`,
 func runCommand(sess *session.Session) *cobra.Command {
 	limit := cliflag.DiskSize()
 	cmd := &cobra.Command{
-		Use: "run DIR", Short: "Run a message bus that stores its data in a directory", Example: "  argon bus run /data", Hidden: true, Args: command.Takes("DIR"),
+		Use: "run DIR", Short: "Run a message bus that stores its data in a directory",
+		Example: "  argon bus run /data", Hidden: true, Args: command.Takes("DIR"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return bus.Run(cmd.Context(), bus.Options{
 				Name: os.Getenv("ARGON_APP"), Dir: args[0], Limit: int64(limit.Bytes), HealthPort: bus.HealthPort,

@@ -138,7 +138,8 @@ var checkpointDetails = []output.Column[*argonv1.CheckpointView]{
 		if p.GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN {
 			return output.Plain(fmt.Sprintf("%s, Xen %s", p.GetMachineType(), p.GetHypervisorVersion()))
 		}
-		return output.Plain(fmt.Sprintf("%s %s, QEMU %s", p.GetMachineType(), record.FormatEnum(p.GetAcceleration()), p.GetHypervisorVersion()))
+		return output.Plain(fmt.Sprintf("%s %s, QEMU %s", p.GetMachineType(), record.FormatEnum(p.GetAcceleration()),
+			p.GetHypervisorVersion()))
 	}},
 	{Name: "id", Value: func(v *argonv1.CheckpointView) output.Cell { return output.Plain(v.GetCheckpoint().GetMeta().GetId()) }},
 }

@@ -46,7 +46,8 @@ network for machines. Other servers can then join.`,
 	flags := cmd.Flags()
 	flags.StringVar(&req.ClusterName, "cluster-name", "argon", "name of the cluster")
 	server.AddJoinFlags(cmd, &req.ServerName, &req.Zone, &req.Address, &req.DataAddress, &req.Witness)
-	flags.StringSliceVar(&req.Subnets, "subnet", nil, "IPv4 or IPv6 subnets of the default network, such as 10.20.0.0/16, or \"none\" to create no default network (default: free subnets)")
+	flags.StringSliceVar(&req.Subnets, "subnet", nil,
+		"IPv4 or IPv6 subnets of the default network, such as 10.20.0.0/16, or \"none\" to create no default network (default: free subnets)")
 	set.add(flags, settingFlags{
 		lease: record.DefaultLease, replicas: record.DefaultReplicaGrace, voters: record.DefaultVoterGrace,
 		scrub: record.DefaultScrubInterval, overcommit: record.DefaultCPUOvercommit, balance: balance.ReplicasFlag,
@@ -72,7 +73,8 @@ network for machines. Other servers can then join.`,
 
 // NewCommand returns the "argon cluster" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	return command.Group("cluster", "Manage cluster settings, backups and recovery", "  argon cluster show\n  argon cluster set --scrub-interval 24h",
+	return command.Group("cluster", "Manage cluster settings, backups and recovery",
+		"  argon cluster show\n  argon cluster set --scrub-interval 24h",
 		showCommand(sess), setCommand(sess), haCommand(sess), rotateCommand(sess), backupCommand(sess), restoreCommand(sess),
 		recoverCommand(sess), rejoinCommand(sess), shutdownCommand(sess), checkCommand(sess), burnin.NewCommand(sess))
 }
@@ -93,7 +95,8 @@ func showCommand(sess *session.Session) *cobra.Command {
 		if s.GetCluster() == nil {
 			return errors.New("this server is not a member of a cluster: run `argon init` or `argon join`")
 		}
-		return output.ShowOne(sess.Out, *f, s.GetCluster(), clusterFields, consoleFields(s.GetCluster()), caFields(s.GetCaRotationBlockers()))
+		return output.ShowOne(sess.Out, *f, s.GetCluster(), clusterFields, consoleFields(s.GetCluster()),
+			caFields(s.GetCaRotationBlockers()))
 	})
 	return cmd
 }
@@ -107,9 +110,15 @@ func caFields(waits []string) []output.Column[*argonv1.Cluster] {
 		case change == nil:
 			return output.Plain("no rotation in progress")
 		case change.GetReplaced():
-			return output.Cell{Text: "rotating since " + output.Time(change.GetStarted()) + ": issuing server certificates from the new CA", Color: output.Yellow}
+			return output.Cell{
+				Text: "rotating since " + output.Time(change.GetStarted()) +
+					": issuing server certificates from the new CA", Color: output.Yellow,
+			}
 		default:
-			return output.Cell{Text: "rotating since " + output.Time(change.GetStarted()) + ": distributing the new CA", Color: output.Yellow}
+			return output.Cell{
+				Text:  "rotating since " + output.Time(change.GetStarted()) + ": distributing the new CA",
+				Color: output.Yellow,
+			}
 		}
 	}}}
 	for _, wait := range waits {
@@ -211,19 +220,30 @@ type settingFlags struct {
 
 // add registers the flags with the given default values.
 func (s *settingFlags) add(flags *pflag.FlagSet, defaults settingFlags) {
-	flags.DurationVar(&s.lease, "lease", defaults.lease, "duration of a server's lease: how long it may run machines without contact with the cluster")
-	flags.DurationVar(&s.replicas, "replica-grace", defaults.replicas, "how long a replica may be unreachable before it is rebuilt elsewhere")
-	flags.DurationVar(&s.voters, "voter-grace", defaults.voters, "how long a voter (etcd member) may be unreachable before another server replaces it")
-	flags.DurationVar(&s.scrub, "scrub-interval", defaults.scrub, "interval between scrubs (integrity checks) of each volume; 0 disables automatic scrubs")
+	flags.DurationVar(&s.lease, "lease", defaults.lease,
+		"duration of a server's lease: how long it may run machines without contact with the cluster")
+	flags.DurationVar(&s.replicas, "replica-grace", defaults.replicas,
+		"how long a replica may be unreachable before it is rebuilt elsewhere")
+	flags.DurationVar(&s.voters, "voter-grace", defaults.voters,
+		"how long a voter (etcd member) may be unreachable before another server replaces it")
+	flags.DurationVar(&s.scrub, "scrub-interval", defaults.scrub,
+		"interval between scrubs (integrity checks) of each volume; 0 disables automatic scrubs")
 	flags.Uint32Var(&s.overcommit, "cpu-overcommit", defaults.overcommit, "number of vCPUs that may be allocated per physical CPU")
-	flags.Uint32Var(&s.memory, "memory-overcommit", 0, "`PERCENT` of a server's memory that may be allocated; above 100, a server can run out of memory (default 100)")
-	flags.Var(&s.maxImage, "max-unpacked-image", "maximum size of an unpacked container image (default "+output.Bytes(record.DefaultMaxUnpackedImageBytes)+")")
-	flags.StringVar(&s.cpu, "cpu", "auto", "CPU `MODEL` that KVM guests see: auto (features common to all servers), v1 to v4 (x86-64 levels), a name such as EPYC-Rome, or host (all host features; migrates only between identical CPUs)")
-	flags.StringVar(&s.balance, "balance", defaults.balance, "automatic rebalancing `MODE`: replicas (move replicas only), auto (move replicas and machines), propose (only suggest moves) or off")
-	flags.StringVar(&s.hours, "balance-hours", "", "`HOURS` of the day in UTC during which rebalancing may start, such as 22-6; empty means always")
-	flags.StringSliceVar(&s.importAllow, "import-allow", nil, "replace the allowlist of private `HOSTS` for image downloads: addresses, CIDR prefixes or names, each with an optional port")
+	flags.Uint32Var(&s.memory, "memory-overcommit", 0,
+		"`PERCENT` of a server's memory that may be allocated; above 100, a server can run out of memory (default 100)")
+	flags.Var(&s.maxImage, "max-unpacked-image",
+		"maximum size of an unpacked container image (default "+output.Bytes(record.DefaultMaxUnpackedImageBytes)+")")
+	flags.StringVar(&s.cpu, "cpu", "auto",
+		"CPU `MODEL` that KVM guests see: auto (features common to all servers), v1 to v4 (x86-64 levels), a name such as EPYC-Rome, or host (all host features; migrates only between identical CPUs)")
+	flags.StringVar(&s.balance, "balance", defaults.balance,
+		"automatic rebalancing `MODE`: replicas (move replicas only), auto (move replicas and machines), propose (only suggest moves) or off")
+	flags.StringVar(&s.hours, "balance-hours", "",
+		"`HOURS` of the day in UTC during which rebalancing may start, such as 22-6; empty means always")
+	flags.StringSliceVar(&s.importAllow, "import-allow", nil,
+		"replace the allowlist of private `HOSTS` for image downloads: addresses, CIDR prefixes or names, each with an optional port")
 	flags.Var(&s.rate, "balance-rate", "average bytes per second that rebalancing may copy to one server; 0 means no limit")
-	flags.Uint32Var(&s.linkMoves, "balance-link-moves", 0, fmt.Sprintf("maximum concurrent rebalancing moves into or out of a zone; 0 means %d", record.DefaultLinkMoves))
+	flags.Uint32Var(&s.linkMoves, "balance-link-moves", 0,
+		fmt.Sprintf("maximum concurrent rebalancing moves into or out of a zone; 0 means %d", record.DefaultLinkMoves))
 }
 
 // read builds a SetClusterRequest from the flags. It includes a flag only if has(flag) returns
@@ -245,14 +265,18 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 	}
 	if has("balance") {
 		var err error
-		if set.Balance, err = cliflag.ParseEnum[argonv1.Balance](strings.TrimSuffix(s.balance, balance.ReplicasFlag), "replicas, auto, propose or off"); err != nil {
+		set.Balance, err = cliflag.ParseEnum[argonv1.Balance](strings.TrimSuffix(s.balance, balance.ReplicasFlag),
+			"replicas, auto, propose or off")
+		if err != nil {
 			return nil, command.Usagef(cmd, "--balance %s: %v", s.balance, err)
 		}
 		mask.Paths = append(mask.Paths, "balance")
 	}
 	if has("cpu") {
 		var level bool
-		if set.CpuLevel, level = record.ParseEnum[argonv1.CpuLevel](strings.TrimPrefix(strings.TrimSuffix(s.cpu, "auto"), "x86-64-")); !level {
+		set.CpuLevel, level = record.ParseEnum[argonv1.CpuLevel](strings.TrimPrefix(strings.TrimSuffix(s.cpu, "auto"),
+			"x86-64-"))
+		if !level {
 			set.CpuModel = s.cpu
 		}
 		mask.Paths = append(mask.Paths, "cpu_level", "cpu_model")

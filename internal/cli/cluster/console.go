@@ -32,12 +32,16 @@ type consoleFlags struct {
 func (c *consoleFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVar(&c.name, "console-name", "", "DNS `NAME` of the web console and the API; empty removes it")
-	flags.StringVar(&c.ip, "console-ip", "", "floating `IP` of the web console and the API: an unused address in the voters' subnet; empty removes it")
-	flags.StringVar(&c.certFile, "console-cert", "", "PEM `FILE` with the web console's TLS certificate and its intermediates; empty reverts to the cluster CA")
+	flags.StringVar(&c.ip, "console-ip", "",
+		"floating `IP` of the web console and the API: an unused address in the voters' subnet; empty removes it")
+	flags.StringVar(&c.certFile, "console-cert", "",
+		"PEM `FILE` with the web console's TLS certificate and its intermediates; empty reverts to the cluster CA")
 	flags.StringVar(&c.keyFile, "console-key", "", "PEM `FILE` with the private key of the web console's TLS certificate")
-	flags.StringVar(&c.directory, "acme-directory", "", "get the web console's certificate from the ACME CA at `URL`, and accept its terms of service; empty disables ACME")
+	flags.StringVar(&c.directory, "acme-directory", "",
+		"get the web console's certificate from the ACME CA at `URL`, and accept its terms of service; empty disables ACME")
 	flags.StringVar(&c.email, "acme-email", "", "contact `ADDRESS` of the ACME account")
-	flags.StringVar(&c.caFile, "acme-ca", "", "PEM `FILE` with the CA certificates that verify a private ACME server; empty means the system roots")
+	flags.StringVar(&c.caFile, "acme-ca", "",
+		"PEM `FILE` with the CA certificates that verify a private ACME server; empty means the system roots")
 	flags.Uint16Var(&c.port, "acme-http-port", 0, "`PORT` on which ACME HTTP-01 challenges are answered; 0 means 80")
 }
 
@@ -121,14 +125,17 @@ func consoleHost(c *argonv1.Cluster) string {
 func consoleFields(c *argonv1.Cluster) (fields []output.Column[*argonv1.Cluster]) {
 	add := func(name, value string) {
 		if value != "" {
-			fields = append(fields, output.Column[*argonv1.Cluster]{Name: name, Value: func(*argonv1.Cluster) output.Cell { return output.Plain(value) }})
+			fields = append(fields, output.Column[*argonv1.Cluster]{
+				Name: name, Value: func(*argonv1.Cluster) output.Cell { return output.Plain(value) },
+			})
 		}
 	}
 	set, status := c.GetSettings(), c.GetConsole()
 	add("console name", set.GetConsoleName())
 	add("console ip", set.GetConsoleIp())
 	if end := status.GetCertificateExpires(); end != nil {
-		add("console cert", fmt.Sprintf("%s, issued by %s, expires %s", record.FormatEnum(status.GetCertificateSource()), status.GetCertificateIssuer(), output.Time(end)))
+		add("console cert", fmt.Sprintf("%s, issued by %s, expires %s",
+			record.FormatEnum(status.GetCertificateSource()), status.GetCertificateIssuer(), output.Time(end)))
 	} else if consoleHost(c) != "" {
 		add("console cert", "issued by the cluster CA")
 	}

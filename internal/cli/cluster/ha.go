@@ -105,7 +105,9 @@ func serverList(names []string) string {
 }
 
 // await waits until every live server has applied the change.
-func (h haChange) await(ctx context.Context, sess *session.Session, c *client.Client, status *argonv1.HaStatus, timeout time.Duration) (*argonv1.HaStatus, error) {
+func (h haChange) await(
+	ctx context.Context, sess *session.Session, c *client.Client, status *argonv1.HaStatus, timeout time.Duration,
+) (*argonv1.HaStatus, error) {
 	p := sess.StartProgress("waiting for the servers")
 	defer p.Stop()
 	limit := time.NewTimer(timeout)

@@ -16,7 +16,8 @@ type importAllowEdit struct{ add, remove []string }
 
 func (e *importAllowEdit) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringSliceVar(&e.add, "add-import-allow", nil, "add these `HOSTS` to the allowlist of private hosts for image downloads")
-	cmd.Flags().StringSliceVar(&e.remove, "remove-import-allow", nil, "remove these `HOSTS` from the allowlist of private hosts for image downloads")
+	cmd.Flags().StringSliceVar(&e.remove, "remove-import-allow", nil,
+		"remove these `HOSTS` from the allowlist of private hosts for image downloads")
 	cmd.MarkFlagsMutuallyExclusive("import-allow", "add-import-allow")
 	cmd.MarkFlagsMutuallyExclusive("import-allow", "remove-import-allow")
 }
@@ -33,7 +34,8 @@ func (e *importAllowEdit) complete(ctx context.Context, c *client.Client, req *a
 		return err
 	}
 	list := status.GetCluster().GetSettings().GetImportAllow()
-	if err := cliflag.RemoveEntries(&list, "remove-import-allow", e.remove, func(host string) []string { return []string{host} }); err != nil {
+	if err := cliflag.RemoveEntries(&list, "remove-import-allow", e.remove,
+		func(host string) []string { return []string{host} }); err != nil {
 		return err
 	}
 	for _, host := range e.add {

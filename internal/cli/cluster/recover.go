@@ -102,7 +102,8 @@ type recoverFlags struct {
 
 func (f *recoverFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.yes, "yes", "", "skip the confirmation by giving the cluster's `NAME`")
-	cmd.Flags().BoolVar(&f.votersGone, "voters-gone", false, "confirm that all voters (etcd members) are permanently lost; required on a server that was never a voter")
+	cmd.Flags().BoolVar(&f.votersGone, "voters-gone", false,
+		"confirm that all voters (etcd members) are permanently lost; required on a server that was never a voter")
 }
 
 func recoverCommand(sess *session.Session) *cobra.Command {
@@ -142,7 +143,8 @@ Otherwise the command works like "argon cluster recover".`,
 	}
 	f.add(cmd)
 	server.AddNameFlag(cmd, &f.name, "name of this server, if the data directory is empty")
-	cmd.Flags().StringVar(&f.address, "address", "", "IP address or hostname of this server, if the data directory is empty (default: autodetected)")
+	cmd.Flags().StringVar(&f.address, "address", "",
+		"IP address or hostname of this server, if the data directory is empty (default: autodetected)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return recoverCluster(cmd.Context(), sess, args[0], f) }
 	return cmd
 }

@@ -62,7 +62,9 @@ some have. To start them without restarting a server, use --cancel.`,
 		if cancel {
 			return cancelShutdown(ctx, sess, c, *f)
 		}
-		if err := confirm.Ask(ctx, sess, sure, []string{"all machines and app instances in the cluster will be stopped"}, "shutdown"); err != nil {
+		err := confirm.Ask(ctx, sess, sure, []string{"all machines and app instances in the cluster will be stopped"},
+			"shutdown")
+		if err != nil {
 			return fmt.Errorf("shut down cluster: %w", err)
 		}
 		return shutDown(ctx, sess, c, wait, *f)
@@ -110,7 +112,9 @@ func cancelShutdown(ctx context.Context, sess *session.Session, c *client.Client
 }
 
 // waitShutdown waits until all workloads have stopped, and shows those that remain.
-func waitShutdown(ctx context.Context, sess *session.Session, c *client.Client, last *argonv1.ShutdownProgress, timeout time.Duration) (*argonv1.ShutdownProgress, error) {
+func waitShutdown(
+	ctx context.Context, sess *session.Session, c *client.Client, last *argonv1.ShutdownProgress, timeout time.Duration,
+) (*argonv1.ShutdownProgress, error) {
 	p := sess.StartProgress(describeShutdown(last))
 	defer p.Stop()
 	bounded, cancel := context.WithTimeout(ctx, timeout)
@@ -128,7 +132,8 @@ func waitShutdown(ctx context.Context, sess *session.Session, c *client.Client, 
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
 			}
-			return nil, fmt.Errorf("shut down cluster: timed out after %v while %s%s; %s", timeout, describeShutdown(last), problem, shutdownContinues)
+			return nil, fmt.Errorf("shut down cluster: timed out after %v while %s%s; %s",
+				timeout, describeShutdown(last), problem, shutdownContinues)
 		}
 		switch s, err := c.Cluster.Status(bounded, &argonv1.StatusRequest{}); {
 		case bounded.Err() != nil:

@@ -44,7 +44,9 @@ command fails and prints the reasons.`,
 			order = append(order, upgradeStep{step.GetServer(), step.GetVersion(), step.GetLeader()})
 		}
 		if *f != output.Table {
-			err = output.WriteData(sess.Out, *f, map[string]any{"ready": res.GetReady(), "reasons": append([]string{}, why...), "order": order})
+			err = output.WriteData(sess.Out, *f, map[string]any{
+				"ready": res.GetReady(), "reasons": append([]string{}, why...), "order": order,
+			})
 		}
 		if !res.GetReady() {
 			return errors.Join(err, errors.New("not ready to upgrade the next server: "+strings.Join(why, "; ")))

@@ -32,8 +32,14 @@ var verbs = []hint{
 	{words: []string{"del", "destroy", "purge", "erase", "undefine"}, commands: []string{"rm"}},
 	{words: []string{"boot", "up", "unpause"}, commands: []string{"start"}},
 	{words: []string{"shutdown", "poweroff", "halt", "kill", "down"}, commands: []string{"stop"}},
-	{words: []string{"restart", "reboot"}, commands: []string{"restart"}, fallback: "use `argon machine stop NAME`, then `argon machine start NAME`"},
-	{words: []string{"reset"}, commands: []string{"reset"}, fallback: "use `argon machine stop NAME --force`, then `argon machine start NAME`"},
+	{
+		words: []string{"restart", "reboot"}, commands: []string{"restart"},
+		fallback: "use `argon machine stop NAME`, then `argon machine start NAME`",
+	},
+	{
+		words: []string{"reset"}, commands: []string{"reset"},
+		fallback: "use `argon machine stop NAME --force`, then `argon machine start NAME`",
+	},
 	{words: []string{"rename", "mv"}, commands: []string{"rename"}, fallback: "renaming is not supported"},
 	{words: []string{"copy", "cp", "clone"}, commands: []string{"clone"}},
 	{words: []string{"cloudinit", "first-boot"}, commands: []string{"cloud-init"}},

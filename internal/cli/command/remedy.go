@@ -79,46 +79,86 @@ type adviceKey struct {
 
 // adviceExceptions holds the advice templates that override the defaults in adviceByAction.
 var adviceExceptions = map[adviceKey]string{
-	{action: argonv1.RemedyAction_REMEDY_ACTION_STOP, kind: "app"}:                      "stop it with `argon app stop {name}`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS, kind: "machine"}:        "see `argon snapshot ls --machine {name}`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_SHOW, kind: "cluster"}:                  "see `argon status`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_RESUME, kind: "cluster"}:                "end the pause with `argon cluster ha resume`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "cluster"}:                "create a cluster with `argon init`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "secret"}:                 "create the secret with `argon secret set {name}`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "token"}:                  "create a token on that server with `argon token create`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "client"}:                 "create a certificate on a server with `argon client create {name} DIR`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "machine"}:                "use `argon machine create {name}`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "backup"}:                 "create a backup with `argon backup create {name}`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "backup-target"}:          "add a target with `argon backup target add {name} URL`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "backup-policy"}:          "create a policy with `argon backup policy create {name} --target TARGET --schedule CRON`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "backup-target"}:          "remove the target with `argon backup target rm {name}`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "backup-policy"}:          "remove the policy with `argon backup policy rm {name}`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "backup-job"}:             "cancel the job with `argon backup job cancel {name}`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "snapshot"}:               "remove the snapshot with `argon snapshot rm {arg=VOLUME} {name}`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "replicas"}:           "use `argon volume set {name} --replicas N`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "roles"}:              "use `argon server set {name} --roles ROLES`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, argument: "range"}:              "create a network with an address range with `argon network create {name} --range RANGE`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "labels"}:             "set the labels after joining with `argon server set {name} --label KEY=VALUE`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "cpu"}:                "change the CPU level with `argon cluster set --cpu LEVEL`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "max-unpacked-image"}: "raise the limit with `argon cluster set --max-unpacked-image SIZE`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST, kind: "profile"}:                  "see `argon machine profile ls`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_SHOW, argument: "settings"}:             "see `argon cluster show`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "balance"}:            "see `argon cluster set --balance`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "balance-auto"}:       "see `argon cluster set --balance auto`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "fewer-replicas"}:     "to shrink the cluster, lower its replica count with `argon volume set --replicas`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "ports"}:              "change its ports with `argon floating-ip set`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "storage"}:            "move the clones first with `argon volume set`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_FLATTEN, argument: "clones"}:            "`argon volume flatten` them",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "client"}:                 "remove it with `argon client rm {name}`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "disk"}:                   "`argon disk rm` to forget it",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, kind: "disk"}:              "run `argon disk rm` if it is lost",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, kind: "server"}:            "start it, or `argon server rm --force` it if it is permanently lost",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_ADD_DISK, argument: "adopted"}:          "use `argon disk add` to take it back",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_ADD_DISK, argument: "orphaned"}:         "add its disk to another server with `argon disk add`, or remove the volume",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_RESTORE, kind: "record"}:                "if this warning stays, see `argon help cluster restore`",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_PROMOTE, argument: "stale"}:             "if none can come back, `argon volume promote {name} SERVER` trusts a stale one and loses the writes that it missed",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST_EVENTS, argument: "scrub"}:         "see `argon events --kind volume` for the locations, then check the data, roll the volume back, or delete the snapshot",
-	{action: argonv1.RemedyAction_REMEDY_ACTION_SET_CPU_LEVEL, argument: "auto"}:        "`argon cluster set --cpu auto` selects the level common to all servers",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_STOP, kind: "app"}:               "stop it with `argon app stop {name}`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST_SNAPSHOTS, kind: "machine"}: "see `argon snapshot ls --machine {name}`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_SHOW, kind: "cluster"}:           "see `argon status`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_RESUME, kind: "cluster"}:         "end the pause with `argon cluster ha resume`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "cluster"}:         "create a cluster with `argon init`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "secret"}:          "create the secret with `argon secret set {name}`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "token",
+	}: "create a token on that server with `argon token create`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "client",
+	}: "create a certificate on a server with `argon client create {name} DIR`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "machine"}: "use `argon machine create {name}`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "backup",
+	}: "create a backup with `argon backup create {name}`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "backup-target",
+	}: "add a target with `argon backup target add {name} URL`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, kind: "backup-policy",
+	}: "create a policy with `argon backup policy create {name} --target TARGET --schedule CRON`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "backup-target",
+	}: "remove the target with `argon backup target rm {name}`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "backup-policy",
+	}: "remove the policy with `argon backup policy rm {name}`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "backup-job",
+	}: "cancel the job with `argon backup job cancel {name}`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "snapshot",
+	}: "remove the snapshot with `argon snapshot rm {arg=VOLUME} {name}`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "replicas"}: "use `argon volume set {name} --replicas N`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "roles"}:    "use `argon server set {name} --roles ROLES`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_CREATE, argument: "range",
+	}: "create a network with an address range with `argon network create {name} --range RANGE`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "labels",
+	}: "set the labels after joining with `argon server set {name} --label KEY=VALUE`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "cpu",
+	}: "change the CPU level with `argon cluster set --cpu LEVEL`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "max-unpacked-image",
+	}: "raise the limit with `argon cluster set --max-unpacked-image SIZE`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_LIST, kind: "profile"}:            "see `argon machine profile ls`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_SHOW, argument: "settings"}:       "see `argon cluster show`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "balance"}:      "see `argon cluster set --balance`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "balance-auto"}: "see `argon cluster set --balance auto`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "fewer-replicas",
+	}: "to shrink the cluster, lower its replica count with `argon volume set --replicas`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "ports"}:   "change its ports with `argon floating-ip set`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_UPDATE, argument: "storage"}: "move the clones first with `argon volume set`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_FLATTEN, argument: "clones"}: "`argon volume flatten` them",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "client"}:      "remove it with `argon client rm {name}`",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE, kind: "disk"}:        "`argon disk rm` to forget it",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, kind: "disk"}:   "run `argon disk rm` if it is lost",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, kind: "server",
+	}: "start it, or `argon server rm --force` it if it is permanently lost",
+	{action: argonv1.RemedyAction_REMEDY_ACTION_ADD_DISK, argument: "adopted"}: "use `argon disk add` to take it back",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_ADD_DISK, argument: "orphaned",
+	}: "add its disk to another server with `argon disk add`, or remove the volume",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_RESTORE, kind: "record",
+	}: "if this warning stays, see `argon help cluster restore`",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_PROMOTE, argument: "stale",
+	}: "if none can come back, `argon volume promote {name} SERVER` trusts a stale one and loses the writes that it missed",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_LIST_EVENTS, argument: "scrub",
+	}: "see `argon events --kind volume` for the locations, then check the data, roll the volume back, or delete the snapshot",
+	{
+		action: argonv1.RemedyAction_REMEDY_ACTION_SET_CPU_LEVEL, argument: "auto",
+	}: "`argon cluster set --cpu auto` selects the level common to all servers",
 }
 
 // nounByKind maps a resource kind to its CLI command group, for the kinds where the two names

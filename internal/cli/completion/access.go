@@ -10,7 +10,8 @@ import (
 
 // ProjectNames lists the projects that the caller may read.
 func ProjectNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Access.ListProjects, &argonv1.ListProjectsRequest{}, (*argonv1.ListProjectsResponse).GetProjects))
+	list, err := query.Collect(client.All(ctx, c.Access.ListProjects, &argonv1.ListProjectsRequest{},
+		(*argonv1.ListProjectsResponse).GetProjects))
 	return RecordNames(list, (*argonv1.ProjectView).GetProject), err
 }
 

@@ -90,13 +90,15 @@ func ImageNames(ctx context.Context, c *client.Client) ([]string, error) {
 }
 
 func VolumeNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Volumes.ListVolumes, &argonv1.ListVolumesRequest{}, (*argonv1.ListVolumesResponse).GetVolumes))
+	list, err := query.Collect(client.All(ctx, c.Volumes.ListVolumes, &argonv1.ListVolumesRequest{},
+		(*argonv1.ListVolumesResponse).GetVolumes))
 	return RecordNames(list, (*argonv1.VolumeView).GetVolume), err
 }
 
 // SnapshotPaths lists snapshots as VOLUME/NAME.
 func SnapshotPaths(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, &argonv1.ListSnapshotsRequest{}, (*argonv1.ListSnapshotsResponse).GetSnapshots))
+	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, &argonv1.ListSnapshotsRequest{},
+		(*argonv1.ListSnapshotsResponse).GetSnapshots))
 	var paths []string
 	for _, s := range list {
 		paths = append(paths, s.GetVolume()+"/"+s.GetSnapshot().GetName())
@@ -114,7 +116,8 @@ func TokenIDs(ctx context.Context, c *client.Client) ([]string, error) {
 }
 
 func ClientNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Cluster.ListClients, &argonv1.ListClientsRequest{}, (*argonv1.ListClientsResponse).GetClients))
+	list, err := query.Collect(client.All(ctx, c.Cluster.ListClients, &argonv1.ListClientsRequest{},
+		(*argonv1.ListClientsResponse).GetClients))
 	var names []string
 	for _, one := range list {
 		if one.GetRevoked() == nil && !slices.Contains(names, one.GetClient()) {
@@ -125,7 +128,8 @@ func ClientNames(ctx context.Context, c *client.Client) ([]string, error) {
 }
 
 func MachineNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Machines.ListMachines, &argonv1.ListMachinesRequest{}, (*argonv1.ListMachinesResponse).GetMachines))
+	list, err := query.Collect(client.All(ctx, c.Machines.ListMachines, &argonv1.ListMachinesRequest{},
+		(*argonv1.ListMachinesResponse).GetMachines))
 	return RecordNames(list, (*argonv1.MachineView).GetMachine), err
 }
 
@@ -173,7 +177,8 @@ func SetUp(root *cobra.Command) {
 }
 
 func CheckpointNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Checkpoints.ListCheckpoints, &argonv1.ListCheckpointsRequest{}, (*argonv1.ListCheckpointsResponse).GetCheckpoints))
+	list, err := query.Collect(client.All(ctx, c.Checkpoints.ListCheckpoints, &argonv1.ListCheckpointsRequest{},
+		(*argonv1.ListCheckpointsResponse).GetCheckpoints))
 	return RecordNames(list, (*argonv1.CheckpointView).GetCheckpoint), err
 }
 
@@ -188,7 +193,8 @@ func ShareNames(ctx context.Context, c *client.Client) ([]string, error) {
 }
 
 func SecretNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Secrets.ListSecrets, &argonv1.ListSecretsRequest{}, (*argonv1.ListSecretsResponse).GetSecrets))
+	list, err := query.Collect(client.All(ctx, c.Secrets.ListSecrets, &argonv1.ListSecretsRequest{},
+		(*argonv1.ListSecretsResponse).GetSecrets))
 	return RecordNames(list, (*argonv1.SecretView).GetSecret), err
 }
 

@@ -25,7 +25,8 @@ func Remove(ctx context.Context, sess *session.Session, c Flag, kind, name strin
 			if kind == "machine" && detail.GetKind() == "volume" {
 				keep = ", or pass --keep-volumes"
 			}
-			return fmt.Errorf("%s: disable it with `%s`%s", command.DescribeError(err), unprotectCommand(detail.GetKind(), detail.GetName()), keep)
+			return fmt.Errorf("%s: disable it with `%s`%s",
+				command.DescribeError(err), unprotectCommand(detail.GetKind(), detail.GetName()), keep)
 		}
 		if accepted = detail.GetLosses(); len(accepted) == 0 {
 			return err

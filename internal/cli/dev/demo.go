@@ -170,7 +170,8 @@ the cluster is left running; try:
 }
 
 func (d *demo) up(ctx context.Context) (string, error) {
-	c, err := devcluster.Up(ctx, devcluster.Options{Servers: d.servers, Netns: devcluster.HasNetns()}) // Cluster networks need network namespaces.
+	// Cluster networks need network namespaces.
+	c, err := devcluster.Up(ctx, devcluster.Options{Servers: d.servers, Netns: devcluster.HasNetns()})
 	if err != nil {
 		return "", err
 	}
@@ -218,7 +219,8 @@ func (d *demo) create(ctx context.Context) (string, error) {
 	if d.home, err = d.cluster.Server(v.GetServerName()); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("machine %s runs on %s (%s)", demoMachine, d.home.Name, record.FormatEnum(v.GetMachine().GetStatus().GetAcceleration())), d.chooseObserver()
+	return fmt.Sprintf("machine %s runs on %s (%s)",
+		demoMachine, d.home.Name, record.FormatEnum(v.GetMachine().GetStatus().GetAcceleration())), d.chooseObserver()
 }
 
 // chooseObserver switches the API client to a server other than the one that will be killed.
@@ -246,7 +248,8 @@ func (d *demo) count(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("http://%s:%d/ (any server's address works) reported %d, then %d", d.observer.Address, demoPort, first.Count, now.Count), nil
+	return fmt.Sprintf("http://%s:%d/ (any server's address works) reported %d, then %d",
+		d.observer.Address, demoPort, first.Count, now.Count), nil
 }
 
 func (d *demo) kill(ctx context.Context) (string, error) {
@@ -288,7 +291,8 @@ func (d *demo) verifyNoLostWrites(ctx context.Context) (string, error) {
 	}
 	promised := d.watch.highest(d.firstBoot)
 	if now.Found < promised {
-		return "", fmt.Errorf("LOST: the guest had counted to %d before its server was killed, but the counter on its disk is only %d", promised, now.Found)
+		return "", fmt.Errorf("LOST: the guest had counted to %d before its server was killed, but the counter on its disk is only %d",
+			promised, now.Found)
 	}
 	return fmt.Sprintf("none: reported before the kill: %d; found on its disk at boot: %d", promised, now.Found), nil
 }

@@ -29,7 +29,8 @@ const (
 
 // allServersHave reports whether every server has all the given capabilities.
 func (d *demo) allServersHave(ctx context.Context, needed ...argonv1.Capability) (bool, error) {
-	for v, err := range client.All(ctx, d.api.Servers.ListServers, &argonv1.ListServersRequest{}, (*argonv1.ListServersResponse).GetServers) {
+	for v, err := range client.All(ctx, d.api.Servers.ListServers, &argonv1.ListServersRequest{},
+		(*argonv1.ListServersResponse).GetServers) {
 		missing := func(c argonv1.Capability) bool { return !record.HasCapability(v.GetServer(), c) }
 		if err != nil || slices.ContainsFunc(needed, missing) {
 			return false, err
@@ -52,7 +53,9 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 		return "", err
 	}
 	run := func(name string, s *argonv1.AppSpec, arguments ...string) error {
-		s.Template = &argonv1.MachineSpec{MemoryBytes: demoInstanceMemory, Container: &argonv1.Container{ImageId: demoWeb, Arguments: arguments}}
+		s.Template = &argonv1.MachineSpec{
+			MemoryBytes: demoInstanceMemory, Container: &argonv1.Container{ImageId: demoWeb, Arguments: arguments},
+		}
 		if s.GetSingleton() {
 			s.Template.Ports = []*argonv1.PublishedPort{{ClusterPort: demoDBPort, GuestPort: guestPort}}
 		}
@@ -64,7 +67,9 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 	}
 	err = errors.Join(
 		run(demoWeb, &argonv1.AppSpec{Instances: demoWebInstances}),
-		run(demoDB, &argonv1.AppSpec{Singleton: true, Instances: 1, Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 1 << 30}}}, "count"),
+		run(demoDB, &argonv1.AppSpec{
+			Singleton: true, Instances: 1, Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 1 << 30}},
+		}, "count"),
 	)
 	if err != nil {
 		return "", err
@@ -114,7 +119,8 @@ func (d *demo) verifyApps(ctx context.Context) (string, error) {
 	}
 	promised = d.apps.highest(d.firstRun)
 	if now.Boot != d.firstRun && now.Found < promised {
-		return "", fmt.Errorf("LOST: app %s had counted to %d before its server was killed, but the counter in its volume is only %d", demoDB, promised, now.Found)
+		return "", fmt.Errorf("LOST: app %s had counted to %d before its server was killed, but the counter in its volume is only %d",
+			demoDB, promised, now.Found)
 	}
 	return fmt.Sprintf("app %s runs on %s; app %s lost nothing and continues at %d", demoWeb, where, demoDB, now.Count), nil
 }

@@ -215,7 +215,9 @@ func downCommand(sess *session.Session, find findCluster) *cobra.Command {
 }
 
 // serverCommand returns a command that acts on one server.
-func serverCommand(sess *session.Session, find findCluster, use, short, example string, do func(context.Context, *devcluster.Server) error) *cobra.Command {
+func serverCommand(
+	sess *session.Session, find findCluster, use, short, example string, do func(context.Context, *devcluster.Server) error,
+) *cobra.Command {
 	return &cobra.Command{
 		Use:               use + " NAME",
 		Short:             short,

@@ -268,7 +268,8 @@ func (c *Cluster) Down(ctx context.Context, keep Keep) error {
 	}
 	for _, s := range c.servers {
 		err = errors.Join(err, cgroup.Clean(cgroup.ServerName(s.Dir)), os.RemoveAll(s.Dir))
-		for _, beside := range []string{s.diskPath(), s.bootPath(), s.lowerFSPath(), s.lowerFSPath() + ".disk", s.Dir + ".log", s.catalogMount(), s.catalogDiskPath()} {
+		for _, beside := range []string{s.diskPath(), s.bootPath(), s.lowerFSPath(), s.lowerFSPath() + ".disk", s.Dir +
+			".log", s.catalogMount(), s.catalogDiskPath()} {
 			err = errors.Join(err, os.RemoveAll(beside))
 		}
 	}

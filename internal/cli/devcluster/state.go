@@ -152,7 +152,8 @@ func makeDir(dir string) (string, error) {
 		return "", err
 	}
 	if len(dir) > maxDirLen {
-		return "", fmt.Errorf("dev cluster: %s is longer than %d bytes, which is too long for its socket paths: choose a shorter --dir", dir, maxDirLen)
+		return "", fmt.Errorf("dev cluster: %s is longer than %d bytes, which is too long for its socket paths: choose a shorter --dir",
+			dir, maxDirLen)
 	}
 	if _, err := os.Stat(statePath(dir)); !errors.Is(err, fs.ErrNotExist) {
 		return "", fmt.Errorf("dev cluster: a cluster already exists in %s: stop it with `argon dev down`, or choose another --dir", dir)

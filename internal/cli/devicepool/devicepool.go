@@ -33,7 +33,9 @@ func NewCommand(sess *session.Session) *cobra.Command {
 }
 
 // specFields maps each flag to its field in a DevicePoolSpec.
-var specFields = map[string]string{"pci": "pci_ids", "usb": "usb_ids", "location": "locations", "grant": "projects", "description": "description"}
+var specFields = map[string]string{
+	"pci": "pci_ids", "usb": "usb_ids", "location": "locations", "grant": "projects", "description": "description",
+}
 
 func addSpecFlags(cmd *cobra.Command) *argonv1.DevicePoolSpec {
 	spec, flags := &argonv1.DevicePoolSpec{}, cmd.Flags()
@@ -46,7 +48,10 @@ func addSpecFlags(cmd *cobra.Command) *argonv1.DevicePoolSpec {
 }
 
 func devicesCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "devices", Short: "List the PCI and USB devices of the servers", Example: "  argon device-pool devices --on s2", Args: command.NoArgs}
+	cmd := &cobra.Command{
+		Use: "devices", Short: "List the PCI and USB devices of the servers",
+		Example: "  argon device-pool devices --on s2", Args: command.NoArgs,
+	}
 	f, req := cliflag.AddFormat(cmd), &argonv1.ListHostDevicesRequest{}
 	cliflag.AddServerFilter(sess, cmd, &req.Server, "list only the devices of `SERVER`")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {

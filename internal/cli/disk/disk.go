@@ -54,7 +54,8 @@ func disksOf(ctx context.Context, c *client.Client, server string) (disks []*arg
 		res, err := c.Servers.GetServer(ctx, &argonv1.GetServerRequest{Name: server})
 		return res.GetServer().GetDisks(), err
 	}
-	servers, err := query.Collect(client.All(ctx, c.Servers.ListServers, &argonv1.ListServersRequest{}, (*argonv1.ListServersResponse).GetServers))
+	servers, err := query.Collect(client.All(ctx, c.Servers.ListServers, &argonv1.ListServersRequest{},
+		(*argonv1.ListServersResponse).GetServers))
 	for _, s := range servers {
 		disks = append(disks, s.GetDisks()...)
 	}
@@ -89,7 +90,9 @@ func showCommand(sess *session.Session) *cobra.Command {
 
 // changeCommand sets the run function of cmd. That function calls "change" to modify a server's
 // disks, and then lists those disks.
-func changeCommand(sess *session.Session, cmd *cobra.Command, change func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
+func changeCommand(
+	sess *session.Session, cmd *cobra.Command, change func(ctx context.Context, c *client.Client, args []string) error,
+) *cobra.Command {
 	f := cliflag.AddFormat(cmd)
 	cmd.Args, cmd.ValidArgsFunction = command.Takes(strings.Fields(cmd.Use)[1:]...), completion.Args(sess, completion.ServerNames)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -153,7 +156,10 @@ func addDisk(ctx context.Context, sess *session.Session, c *client.Client, confi
 }
 
 func setCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "set SERVER DISK", Short: "Change a disk's class or cancel its removal", Example: "  argon disk set s1 main --class ssd\n  argon disk set s1 main --use"}
+	cmd := &cobra.Command{
+		Use: "set SERVER DISK", Short: "Change a disk's class or cancel its removal",
+		Example: "  argon disk set s1 main --class ssd\n  argon disk set s1 main --use",
+	}
 	class := cmd.Flags().String("class", "", "new disk class, such as nvme; replicas that require another class move off the disk")
 	use := cmd.Flags().Bool("use", false, "cancel the disk's pending removal and keep using the disk")
 	cmd.MarkFlagsOneRequired("class", "use")
@@ -188,7 +194,8 @@ func removeDisk(ctx context.Context, c *client.Client, args []string) error {
 
 func replaceCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "replace SERVER DISK PATH", Short: "Replace a disk with a new one of the same class", Example: "  argon disk replace s1 d2 /dev/sdf",
+		Use: "replace SERVER DISK PATH", Short: "Replace a disk with a new one of the same class",
+		Example: "  argon disk replace s1 d2 /dev/sdf",
 	}
 	var confirmFlag confirm.Flag
 	confirmFlag.Add(cmd)
@@ -197,7 +204,10 @@ func replaceCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := addDisk(ctx, sess, c, confirmFlag, &argonv1.AddDiskRequest{Server: args[0], Path: args[2], Class: old.GetDisk().GetClass(), Store: old.GetStore()}); err != nil {
+		if err := addDisk(ctx, sess, c, confirmFlag,
+			&argonv1.AddDiskRequest{
+				Server: args[0], Path: args[2], Class: old.GetDisk().GetClass(), Store: old.GetStore(),
+			}); err != nil {
 			return err
 		}
 		return removeDisk(ctx, c, args)
@@ -275,14 +285,20 @@ func StatusCell(s *argonv1.StatusResponse) output.Cell {
 		return output.Plain("")
 	}
 	worst := slices.MaxFunc(disks, func(a, b *argonv1.DiskView) int {
-		return cmp.Or(cmp.Compare(len(a.GetVolumesLostOnFailure()), len(b.GetVolumesLostOnFailure())), cmp.Compare(len(a.GetVolumesLeftWithOneReplica()), len(b.GetVolumesLeftWithOneReplica())))
+		return cmp.Or(cmp.Compare(len(a.GetVolumesLostOnFailure()), len(b.GetVolumesLostOnFailure())),
+			cmp.Compare(len(a.GetVolumesLeftWithOneReplica()), len(b.GetVolumesLeftWithOneReplica())))
 	})
 	lost, one := len(worst.GetVolumesLostOnFailure()), len(worst.GetVolumesLeftWithOneReplica())
 	switch {
 	case lost > 0:
-		return output.Cell{Text: fmt.Sprintf("%d; the failure of %s on %s would lose %s", len(disks), record.DiskName(worst.GetDisk()), worst.GetServer(), english.Plural(lost, "volume", "")), Color: output.Yellow}
+		return output.Cell{
+			Text: fmt.Sprintf("%d; the failure of %s on %s would lose %s",
+				len(disks), record.DiskName(worst.GetDisk()), worst.GetServer(), english.Plural(lost, "volume", "")),
+			Color: output.Yellow,
+		}
 	case one > 0:
-		return output.Plain(fmt.Sprintf("%d; a failure loses nothing, and may leave %s with one replica", len(disks), english.Plural(one, "volume", "")))
+		return output.Plain(fmt.Sprintf("%d; a failure loses nothing, and may leave %s with one replica",
+			len(disks), english.Plural(one, "volume", "")))
 	}
 	return output.Plain(fmt.Sprintf("%d; a failure loses nothing", len(disks)))
 }

@@ -63,7 +63,9 @@ func apiReference(files []protoreflect.FileDescriptor) string {
 		for s := range each(f.Services()) {
 			services = append(services, link(s))
 		}
-		rows = append(rows, []string{fmt.Sprintf("[%s](#%s)", f.Path(), anchor(f.Path())), strings.Join(services, ", "), markdown(fileComment(f))})
+		rows = append(rows, []string{
+			fmt.Sprintf("[%s](#%s)", f.Path(), anchor(f.Path())), strings.Join(services, ", "), markdown(fileComment(f)),
+		})
 	}
 	b.WriteString(table([]string{"File", "Services", "Description"}, rows))
 	for _, f := range files {

@@ -41,7 +41,8 @@ func (r *ruleFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.BoolVar(&r.allow, "allow", false, "allow matching traffic")
 	f.BoolVar(&r.deny, "deny", false, "drop matching traffic")
 	f.BoolVar(&r.spec.Egress, "out", false, "match outbound traffic from the network's machines instead of inbound traffic")
-	f.Uint32Var(&r.spec.Priority, "priority", 0, "rule priority; rules with lower numbers are evaluated first (default: after all other rules)")
+	f.Uint32Var(&r.spec.Priority, "priority", 0,
+		"rule priority; rules with lower numbers are evaluated first (default: after all other rules)")
 	cmd.MarkFlagsMutuallyExclusive("allow", "deny")
 	completion.Words(cmd, "protocol", "tcp", "udp", "icmp")
 	completion.Flag(sess, cmd, "from", completion.MachineNames)

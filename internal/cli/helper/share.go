@@ -14,8 +14,9 @@ import (
 // NewShareArchiveCommand returns the hidden command that a backup job runs for a share in CephFS.
 func NewShareArchiveCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
-		Use: archive.HelperCommand, Short: "Archive or restore a share's files on behalf of a server", Example: "  argon " + archive.HelperCommand,
-		Hidden: true, Args: command.NoArgs,
+		Use: archive.HelperCommand, Short: "Archive or restore a share's files on behalf of a server",
+		Example: "  argon " + archive.HelperCommand,
+		Hidden:  true, Args: command.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := archive.Serve(cmd.Context(), sess.In, output.Raw(sess.Out)); err != nil {
 				fmt.Fprintln(sess.Err, err)

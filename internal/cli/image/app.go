@@ -97,7 +97,8 @@ func RemoveUnused(ctx context.Context, sess *session.Session, c *client.Client, 
 	if name == "" {
 		return
 	}
-	if _, err := c.Images.RemoveImage(ctx, &argonv1.RemoveImageRequest{Name: name}); err == nil { // An error means that the image is in use.
+	_, err := c.Images.RemoveImage(ctx, &argonv1.RemoveImageRequest{Name: name})
+	if err == nil { // An error means that the image is in use.
 		fmt.Fprintf(sess.Err, "unused image %s removed\n", name)
 	}
 }
@@ -113,7 +114,8 @@ func OpenApp(sess *session.Session, source string, header *argonv1.ImportImageRe
 	about, err := os.Stat(source)
 	switch {
 	case err == nil && about.IsDir() && image.IsLocalFile(source):
-		return nil, fmt.Errorf("%s is a directory: create a tarball of it, for example with `tar -C %s -czf files.tar.gz .`", source, source)
+		return nil, fmt.Errorf("%s is a directory: create a tarball of it, for example with `tar -C %s -czf files.tar.gz .`",
+			source, source)
 	case err == nil && image.IsLocalFile(source):
 		data, err := transfer.OpenSource(sess, source)
 		if err != nil {

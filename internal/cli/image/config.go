@@ -16,7 +16,9 @@ import (
 func configDetails(i *argonv1.Image) (columns []output.Column[*argonv1.Image]) {
 	add := func(name, text string) {
 		if text != "" {
-			columns = append(columns, output.Column[*argonv1.Image]{Name: name, Value: func(*argonv1.Image) output.Cell { return output.Plain(text) }})
+			columns = append(columns, output.Column[*argonv1.Image]{
+				Name: name, Value: func(*argonv1.Image) output.Cell { return output.Plain(text) },
+			})
 		}
 	}
 	c := i.GetConfig()
@@ -34,7 +36,8 @@ func configDetails(i *argonv1.Image) (columns []output.Column[*argonv1.Image]) {
 	add("exposed ports", quoteWords(c.GetExposedPorts()...))
 	add("volumes", quoteWords(c.GetVolumes()...))
 	if h := c.GetHealth(); h != nil {
-		add("health check", fmt.Sprintf("%s (every %v, timeout %v, retries %d)", quoteWords(h.GetCommand()...), h.GetInterval().AsDuration(), h.GetTimeout().AsDuration(), h.GetRetries()))
+		add("health check", fmt.Sprintf("%s (every %v, timeout %v, retries %d)",
+			quoteWords(h.GetCommand()...), h.GetInterval().AsDuration(), h.GetTimeout().AsDuration(), h.GetRetries()))
 	}
 	add("labels", quoteWords(labels...))
 	add("warnings", strings.Join(c.GetWarnings(), "; "))

@@ -32,7 +32,8 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	return command.Group("image", "Manage disk and container images",
 		`  argon image import debian ./debian-12.qcow2
   argon image ls`,
-		importCommand(sess), pullCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), removeCommand(sess), pruneCommand(sess))
+		importCommand(sess), pullCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess),
+		removeCommand(sess), pruneCommand(sess))
 }
 
 func importCommand(sess *session.Session) *cobra.Command {
@@ -56,9 +57,12 @@ memory size and vCPU count become the defaults for new machines.
 		ValidArgsFunction: completion.ThenFiles(sess, nil),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().StringVar(&header.Format, "format", "", "image format: "+strings.Join(transfer.ImageFormats, ", ")+", app for a container image, or kernel or initrd for direct kernel boot (default: autodetected)")
+	cmd.Flags().StringVar(&header.Format, "format", "",
+		"image format: "+strings.Join(transfer.ImageFormats, ", ")+
+			", app for a container image, or kernel or initrd for direct kernel boot (default: autodetected)")
 	completion.Words(cmd, "format", slices.Concat(transfer.ImageFormats, otherFormats)...)
-	cmd.Flags().Var((*cliflag.Architecture)(&header.Architecture), "arch", "CPU architecture of the image, such as aarch64 (default: detected where possible)")
+	cmd.Flags().Var((*cliflag.Architecture)(&header.Architecture), "arch",
+		"CPU architecture of the image, such as aarch64 (default: detected where possible)")
 	completion.Words(cmd, "arch", cliflag.Architectures()...)
 	cmd.Flags().StringVar(&header.Sha256, "sha256", "", "expected SHA-256 checksum of the file; the import fails on a mismatch")
 	var disk transfer.Disk
@@ -92,7 +96,10 @@ memory size and vCPU count become the defaults for new machines.
 var otherFormats = []string{string(image.App), string(image.Kernel), string(image.Initrd)}
 
 // openAny is like Open, but also accepts registry references and disks that need converting.
-func openAny(ctx context.Context, sess *session.Session, c *client.Client, disk transfer.Disk, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
+func openAny(
+	ctx context.Context, sess *session.Session, c *client.Client, disk transfer.Disk,
+	header *argonv1.ImportImageRequest_Header,
+) (io.ReadCloser, error) {
 	switch source := disk.Paths[0]; {
 	case len(disk.Paths) > 1 || disk.Number > 0:
 	case strings.HasPrefix(source, image.RegistryScheme):
@@ -129,7 +136,10 @@ func Open(sess *session.Session, path string, header *argonv1.ImportImageRequest
 }
 
 // Import uploads an image and passes the server's progress reports to the "show" callback.
-func Import(ctx context.Context, c *client.Client, header *argonv1.ImportImageRequest_Header, data io.Reader, show transfer.ShowPhase) (*argonv1.Image, error) {
+func Import(
+	ctx context.Context, c *client.Client, header *argonv1.ImportImageRequest_Header, data io.Reader,
+	show transfer.ShowPhase,
+) (*argonv1.Image, error) {
 	send := func(stream transfer.ImportStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]) error {
 		if err := stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}}); err != nil {
 			return err
@@ -187,7 +197,8 @@ func showCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return output.ShowOne(sess.Out, *f, res.GetImage(), imageColumns(sess), append(imageDetails(servers), configDetails(res.GetImage())...))
+		return output.ShowOne(sess.Out, *f, res.GetImage(), imageColumns(sess),
+			append(imageDetails(servers), configDetails(res.GetImage())...))
 	})
 	return cmd
 }

@@ -47,7 +47,9 @@ func Resolve(ctx context.Context, sess *session.Session, c *client.Client, image
 
 // importNamed imports an image on behalf of another command, prints a notice, and returns the
 // image's name.
-func importNamed(ctx context.Context, sess *session.Session, c *client.Client, header *argonv1.ImportImageRequest_Header, data io.Reader) (string, error) {
+func importNamed(
+	ctx context.Context, sess *session.Session, c *client.Client, header *argonv1.ImportImageRequest_Header, data io.Reader,
+) (string, error) {
 	bar := &transfer.PhaseBar{Sess: sess}
 	imported, err := Import(ctx, c, header, data, bar.Show)
 	bar.Finish()

@@ -29,7 +29,8 @@ type credentials struct {
 // NewTokenCommand returns the "argon api-token" command.
 func NewTokenCommand(sess *session.Session) *cobra.Command {
 	tokens := credentials{sess, argonv1.CredentialType_CREDENTIAL_TYPE_API_TOKEN, "API token"}
-	return command.Group("api-token", "Manage API tokens for scripts", "  argon api-token create --user ci --ttl 720h\n  argon api-token ls",
+	return command.Group("api-token", "Manage API tokens for scripts",
+		"  argon api-token create --user ci --ttl 720h\n  argon api-token ls",
 		tokenCreateCommand(sess), tokens.listCommand(), tokens.removeCommand())
 }
 
@@ -60,17 +61,23 @@ func tokenCreateCommand(sess *session.Session) *cobra.Command {
 			return err
 		}
 		token := res.GetCredential()
-		return printSecret(sess, *f, res, res.GetToken(), fmt.Sprintf("API token %s of %s is valid until %s and is shown only once", token.GetMeta().GetName(), token.GetUser(), output.Time(token.GetExpires())))
+		return printSecret(sess, *f, res, res.GetToken(),
+			fmt.Sprintf("API token %s of %s is valid until %s and is shown only once",
+				token.GetMeta().GetName(), token.GetUser(), output.Time(token.GetExpires())))
 	})
 	return cmd
 }
 
 func (k credentials) list(ctx context.Context, c *client.Client, user string) ([]*argonv1.Credential, error) {
-	return query.Collect(client.All(ctx, c.Auth.ListCredentials, &argonv1.ListCredentialsRequest{Type: k.kind, User: user}, (*argonv1.ListCredentialsResponse).GetCredentials))
+	return query.Collect(client.All(ctx, c.Auth.ListCredentials,
+		&argonv1.ListCredentialsRequest{Type: k.kind, User: user}, (*argonv1.ListCredentialsResponse).GetCredentials))
 }
 
 func (k credentials) listCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List " + k.noun + "s", Example: "  argon " + record.FormatEnum(k.kind) + " ls", Args: command.NoArgs}
+	cmd := &cobra.Command{
+		Use: "ls", Short: "List " + k.noun + "s", Example: "  argon " + record.FormatEnum(k.kind) + " ls",
+		Args: command.NoArgs,
+	}
 	f, user := cliflag.AddFormat(cmd), ""
 	addUserFlag(k.sess, cmd, &user, "list only the "+k.noun+"s of the user `NAME`")
 	cmd.RunE = k.sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -89,8 +96,9 @@ func (k credentials) removeCommand() *cobra.Command {
 		return completion.RecordNames(list, func(c *argonv1.Credential) *argonv1.Credential { return c }), err
 	}
 	return &cobra.Command{
-		Use: "rm ID...", Short: "Revoke " + k.noun + "s and end their open streams", Example: "  argon " + record.FormatEnum(k.kind) + " rm 01kdj3v9q8x5m2n7c4t6w0r1ab",
-		Args: command.TakesSome("ID"), ValidArgsFunction: completion.Each(k.sess, ids),
+		Use: "rm ID...", Short: "Revoke " + k.noun + "s and end their open streams",
+		Example: "  argon " + record.FormatEnum(k.kind) + " rm 01kdj3v9q8x5m2n7c4t6w0r1ab",
+		Args:    command.TakesSome("ID"), ValidArgsFunction: completion.Each(k.sess, ids),
 		RunE: k.sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			return k.sess.ForEach(args, k.noun+" %s revoked", func(id string) error {
 				_, err := c.Auth.RemoveCredential(ctx, &argonv1.RemoveCredentialRequest{Name: id})

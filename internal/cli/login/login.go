@@ -77,7 +77,8 @@ func (a *attempt) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	credentials.Token, credentials.Servers = res.GetToken(), cliflag.AddEntries(strings.Split(a.sess.Server, ","), res.GetServers(), strings.TrimSpace)
+	credentials.Token, credentials.Servers = res.GetToken(),
+		cliflag.AddEntries(strings.Split(a.sess.Server, ","), res.GetServers(), strings.TrimSpace)
 	me, err := withClient(ctx, a.sess.Server, credentials, func(ctx context.Context, c *client.Client) (*argonv1.WhoAmIResponse, error) {
 		return c.Auth.WhoAmI(ctx, &argonv1.WhoAmIRequest{})
 	})
@@ -91,7 +92,8 @@ func (a *attempt) run(ctx context.Context) error {
 	if err := a.sess.SaveProject(project); err != nil {
 		return err
 	}
-	fmt.Fprintf(a.sess.Out, "logged in as %s until %s\n", me.GetUser().GetUser().GetMeta().GetName(), output.Time(me.GetCredential().GetExpires()))
+	fmt.Fprintf(a.sess.Out, "logged in as %s until %s\n",
+		me.GetUser().GetUser().GetMeta().GetName(), output.Time(me.GetCredential().GetExpires()))
 	if project == "" {
 		a.sess.Warn([]string{"you have no role yet: ask an admin to grant one"})
 	} else {
@@ -103,7 +105,10 @@ func (a *attempt) run(ctx context.Context) error {
 	return nil
 }
 
-func withClient[R any](ctx context.Context, address string, credentials *client.Credentials, call func(context.Context, *client.Client) (*R, error)) (*R, error) {
+func withClient[R any](
+	ctx context.Context, address string, credentials *client.Credentials,
+	call func(context.Context, *client.Client) (*R, error),
+) (*R, error) {
 	c, err := client.Dial(client.Options{Address: address, Credentials: credentials})
 	if err != nil {
 		return nil, err
@@ -126,9 +131,10 @@ func chooseProject(roles []*argonv1.RoleBinding, preferred string) string {
 // sent before that.
 func (a *attempt) trustedCA(ctx context.Context, dir string) ([]byte, error) {
 	if saved, err := client.LoadWithToken(dir, ""); err == nil {
-		options, err := withClient(ctx, a.sess.Server, saved, func(ctx context.Context, c *client.Client) (*argonv1.GetLoginOptionsResponse, error) {
-			return c.Auth.GetLoginOptions(ctx, &argonv1.GetLoginOptionsRequest{})
-		})
+		options, err := withClient(ctx, a.sess.Server, saved,
+			func(ctx context.Context, c *client.Client) (*argonv1.GetLoginOptionsResponse, error) {
+				return c.Auth.GetLoginOptions(ctx, &argonv1.GetLoginOptionsRequest{})
+			})
 		if ca := []byte(options.GetCaCertificatePem()); err == nil {
 			return ca, a.checkFingerprint(ca)
 		}
@@ -206,9 +212,10 @@ func NewLogoutCommand(sess *session.Session) *cobra.Command {
 			if err != nil || saved.Token == "" {
 				return fmt.Errorf("%s holds no login", dir)
 			}
-			_, err = withClient(cmd.Context(), cmp.Or(sess.Server, strings.Join(saved.Servers, ",")), saved, func(ctx context.Context, c *client.Client) (*argonv1.LogoutResponse, error) {
-				return c.Auth.Logout(ctx, &argonv1.LogoutRequest{})
-			})
+			_, err = withClient(cmd.Context(), cmp.Or(sess.Server, strings.Join(saved.Servers, ",")), saved,
+				func(ctx context.Context, c *client.Client) (*argonv1.LogoutResponse, error) {
+					return c.Auth.Logout(ctx, &argonv1.LogoutRequest{})
+				})
 			if err != nil && connect.CodeOf(err) != connect.CodeUnauthenticated {
 				sess.Warn([]string{"the token stays valid until it expires or is removed: " + command.DescribeError(err)})
 			}

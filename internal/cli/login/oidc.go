@@ -22,7 +22,8 @@ import (
 // NewOIDCCommand returns the "argon oidc" command.
 func NewOIDCCommand(sess *session.Session) *cobra.Command {
 	set := oidcSetCommand(sess)
-	return command.Group("oidc", "Configure single sign-on with OpenID Connect", set.Example, set, oidcShowCommand(sess), oidcRemoveCommand(sess))
+	return command.Group("oidc", "Configure single sign-on with OpenID Connect",
+		set.Example, set, oidcShowCommand(sess), oidcRemoveCommand(sess))
 }
 
 func oidcSetCommand(sess *session.Session) *cobra.Command {
@@ -36,7 +37,8 @@ users have no rights until you map a group with "argon group set --oidc-group".`
 	f, flags, change := cliflag.AddFormat(cmd), cmd.Flags(), &argonv1.IdentityProvider{}
 	flags.StringVar(&change.Issuer, "issuer", "", "the provider's issuer `URL`")
 	flags.StringVar(&change.ClientId, "client-id", "", "the client `ID` that is registered at the provider")
-	flags.StringSliceVar(&change.Scopes, "scopes", nil, "request these comma-separated `SCOPES` besides openid (default profile, email and, if supported, groups)")
+	flags.StringSliceVar(&change.Scopes, "scopes", nil,
+		"request these comma-separated `SCOPES` besides openid (default profile, email and, if supported, groups)")
 	flags.StringVar(&change.UsernameClaim, "username-claim", "", "name new users after `CLAIM` (default preferred_username, then email)")
 	flags.StringVar(&change.GroupsClaim, "groups-claim", "", "read a user's groups from `CLAIM` (default groups)")
 	flags.String("client-secret-file", "", "read the client secret from `FILE`; omit it for a public client")
@@ -48,7 +50,8 @@ users have no rights until you map a group with "argon group set --oidc-group".`
 			return err
 		}
 		req := &argonv1.SetIdentityProviderRequest{Provider: change}
-		if err := cmp.Or(readFileFlag(cmd, "client-secret-file", &req.ClientSecret), readFileFlag(cmd, "ca-file", &change.CaPem)); err != nil {
+		if err := cmp.Or(readFileFlag(cmd, "client-secret-file", &req.ClientSecret),
+			readFileFlag(cmd, "ca-file", &change.CaPem)); err != nil {
 			return err
 		}
 		old.GetProvider().ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {

@@ -36,7 +36,9 @@ func (p *Passwords) ReadNew(ctx context.Context) (string, error) {
 	return p.read(ctx, "new password", confirm.ReadHiddenTwice)
 }
 
-func (p *Passwords) read(ctx context.Context, what string, prompt func(context.Context, *session.Session, string) ([]byte, error)) (_ string, err error) {
+func (p *Passwords) read(
+	ctx context.Context, what string, prompt func(context.Context, *session.Session, string) ([]byte, error),
+) (_ string, err error) {
 	var value []byte
 	if p.stdin {
 		p.lines = cmp.Or(p.lines, bufio.NewScanner(p.sess.In))

@@ -43,7 +43,8 @@ func NewWhoAmICommand(sess *session.Session) *cobra.Command {
 			return output.Text(name, func(*argonv1.WhoAmIResponse) string { return value })
 		}
 		return output.ShowOne(sess.Out, *f, res, []output.Column[*argonv1.WhoAmIResponse]{
-			field("user", name), field("roles", roles), field("project", record.ProjectName(sess.Project)), field("expires", output.Time(res.GetCredential().GetExpires())),
+			field("user", name), field("roles", roles), field("project", record.ProjectName(sess.Project)),
+			field("expires", output.Time(res.GetCredential().GetExpires())),
 			field("cluster", options.GetClusterName()), field("ca fingerprint", client.Fingerprint([]byte(options.GetCaCertificatePem()))),
 		})
 	})
@@ -75,7 +76,8 @@ on first use.`,
 		if err != nil {
 			return err
 		}
-		return printSecret(sess, *f, res, res.GetUrl(), fmt.Sprintf("this link logs in as %s, once, until %s", res.GetUser(), output.Time(res.GetExpires())))
+		return printSecret(sess, *f, res, res.GetUrl(),
+			fmt.Sprintf("this link logs in as %s, once, until %s", res.GetUser(), output.Time(res.GetExpires())))
 	})
 	return cmd
 }

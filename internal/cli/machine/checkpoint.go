@@ -30,7 +30,8 @@ argon checkpoint show). The checkpoint can be resumed on any server.`,
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&name, "name", "", "name of the checkpoint (default: the machine's name and the time)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := session.CallWithProgress(ctx, sess, "taking a checkpoint of machine "+args[0], c.Machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: args[0], Checkpoint: name})
+		res, err := session.CallWithProgress(ctx, sess, "taking a checkpoint of machine "+args[0],
+			c.Machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: args[0], Checkpoint: name})
 		if err != nil {
 			return err
 		}
@@ -52,7 +53,8 @@ the suspend fails, the machine keeps running.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := session.CallWithProgress(ctx, sess, "suspending machine "+args[0], c.Machines.SuspendMachine, &argonv1.SuspendMachineRequest{Name: args[0]})
+		res, err := session.CallWithProgress(ctx, sess, "suspending machine "+args[0], c.Machines.SuspendMachine,
+			&argonv1.SuspendMachineRequest{Name: args[0]})
 		if err != nil {
 			return err
 		}

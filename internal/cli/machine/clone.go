@@ -73,7 +73,8 @@ type cloneFlags struct {
 func (c *cloneFlags) add(sess *session.Session, cmd *cobra.Command) {
 	c.wait.Add(cmd)
 	flags := cmd.Flags()
-	flags.BoolVar(&c.linked, "linked", false, "share data with a snapshot of the source's disks instead of copying it; the snapshot cannot be removed while the clone uses it")
+	flags.BoolVar(&c.linked, "linked", false,
+		"share data with a snapshot of the source's disks instead of copying it; the snapshot cannot be removed while the clone uses it")
 	flags.BoolVar(&c.stopped, "stopped", false, "do not start the clone")
 	flags.StringVar(&c.checkpoint, "checkpoint", "", "resume the clone from the memory and disks of the checkpoint with this `NAME`")
 	flags.StringVar(&c.server, "on", "", "resume the clone on this `SERVER`; requires --checkpoint")

@@ -32,7 +32,8 @@ func (b *cloudInitFlags) add(cmd *cobra.Command) {
 	f.StringVar(&b.userData, "user-data", "", "`FILE` with user data for cloud-init")
 	f.StringVar(&b.network, "network-config", "", "`FILE` with a network configuration for cloud-init")
 	completion.Files(cmd, "ssh-key", "user-data", "network-config")
-	f.BoolVar(&b.cloudInit, "cloud-init", false, "enable cloud-init even if no other cloud-init flag is set; it receives the machine's name")
+	f.BoolVar(&b.cloudInit, "cloud-init", false,
+		"enable cloud-init even if no other cloud-init flag is set; it receives the machine's name")
 }
 
 // read returns the cloud-init configuration, or nil if no flag was given.

@@ -75,7 +75,10 @@ networks (see "argon network"), or --network user to join none.`,
 
 // showNew prints a newly created machine. It first waits for the machine to run, unless the machine
 // was created in the stopped state.
-func showNew(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.MachineView, stopped bool, wait cliflag.Wait, f output.Format) error {
+func showNew(
+	ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.MachineView, stopped bool,
+	wait cliflag.Wait, f output.Format,
+) error {
 	if stopped || v.GetMachine().GetSpec().GetTemplate() {
 		return printMachine(sess, f, v)
 	}
@@ -96,13 +99,17 @@ func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
 	c.disk = cliflag.DiskSize()
 	c.addCommon(sess, cmd)
 	flags := cmd.Flags()
-	flags.StringVar(&c.req.Image, "image", "", "image for the boot disk, as `NAME|FILE|URL`; a value that contains a slash is treated as a file or URL and imported first")
+	flags.StringVar(&c.req.Image, "image", "",
+		"image for the boot disk, as `NAME|FILE|URL`; a value that contains a slash is treated as a file or URL and imported first")
 	flags.Var(&c.disk, "disk", "size of the boot disk, such as 20GiB; a plain number means GiB (default: the image's size)")
 	flags.StringArrayVar(&c.volumes, "volume", nil, "attach an existing volume (repeatable; the first is the boot disk)")
-	flags.StringVar(&c.req.Cd, "cdrom", "", "insert the ISO `IMAGE` into the CD drive; with --disk and no --image, the disk is empty and the machine boots from the CD")
-	flags.StringVar(&c.req.Floppy, "floppy", "", "insert `IMAGE` into the floppy drive; with --disk and no --image, the disk is empty and the machine boots from the floppy")
+	flags.StringVar(&c.req.Cd, "cdrom", "",
+		"insert the ISO `IMAGE` into the CD drive; with --disk and no --image, the disk is empty and the machine boots from the CD")
+	flags.StringVar(&c.req.Floppy, "floppy", "",
+		"insert `IMAGE` into the floppy drive; with --disk and no --image, the disk is empty and the machine boots from the floppy")
 	completion.Flag(sess, cmd, "floppy", completion.ImageNames)
-	flags.StringArrayVar(&c.shares, "share", nil, "mount a share through cloud-init, as `NAME:PATH[,ro]`, such as home:/mnt/home (repeatable)")
+	flags.StringArrayVar(&c.shares, "share", nil,
+		"mount a share through cloud-init, as `NAME:PATH[,ro]`, such as home:/mnt/home (repeatable)")
 	c.boot.add(cmd)
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
 	completion.Flag(sess, cmd, "cdrom", completion.ImageNames)
@@ -150,7 +157,9 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateM
 		return nil, command.Usagef(cmd, "%v", err)
 	}
 	switch {
-	case req.GetImage() == "" && len(c.volumes) == 0 && req.GetCd()+req.GetFloppy()+req.GetSpec().GetDirectBoot().GetKernel() == "" && !hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0):
+	case req.GetImage() == "" && len(c.volumes) == 0 &&
+		req.GetCd()+req.GetFloppy()+req.GetSpec().GetDirectBoot().GetKernel() == "" &&
+		!hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0):
 		return nil, command.Usagef(cmd, "nothing to boot from: specify --image, --volume or --cdrom")
 	case c.spec.cpus == 0 || c.spec.memory.Bytes == 0:
 		return nil, command.Usagef(cmd, "--cpus and --memory must be greater than zero")
@@ -159,7 +168,9 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateM
 }
 
 // create creates a machine whose image may be a name, a file or a URL.
-func create(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest) (_ *argonv1.CreateMachineResponse, err error) {
+func create(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest,
+) (_ *argonv1.CreateMachineResponse, err error) {
 	if url := req.GetImage(); strings.Contains(url, "://") {
 		req.Image = ""
 		return createFromURL(ctx, sess, c, req, url)
@@ -170,7 +181,9 @@ func create(ctx context.Context, sess *session.Session, c *client.Client, req *a
 	return session.CallWithProgress(ctx, sess, "creating machine "+req.GetName(), c.Machines.CreateMachine, req)
 }
 
-func createFromURL(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, url string) (*argonv1.CreateMachineResponse, error) {
+func createFromURL(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, url string,
+) (*argonv1.CreateMachineResponse, error) {
 	stream, err := c.Machines.CreateMachineFromUrl(ctx, &argonv1.CreateMachineFromUrlRequest{Machine: req, Url: url})
 	if err != nil {
 		return nil, err

@@ -41,7 +41,10 @@ func driveCommand(sess *session.Session, medium, long string, put func(req *argo
 		Use: "insert MACHINE IMAGE", Short: "Insert a " + medium + ", replacing the current one", Args: command.Takes("MACHINE", "IMAGE"),
 		Long: long, Example: "  argon machine " + name + " insert web tools",
 	}
-	eject := &cobra.Command{Use: "eject MACHINE", Short: "Eject the " + medium + " from the drive", Args: command.Takes("MACHINE"), Example: "  argon machine " + name + " eject web"}
+	eject := &cobra.Command{
+		Use: "eject MACHINE", Short: "Eject the " + medium + " from the drive", Args: command.Takes("MACHINE"),
+		Example: "  argon machine " + name + " eject web",
+	}
 	for _, cmd := range []*cobra.Command{insert, eject} {
 		setRunUpdate(sess, cmd, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, image string) error {
 			put(req, image)
@@ -54,7 +57,10 @@ func driveCommand(sess *session.Session, medium, long string, put func(req *argo
 // setRunUpdate sets the run function of cmd so that it updates the machine named by the command's
 // first argument. The "fill" function populates the update request. It receives the command's
 // second argument, if there is one.
-func setRunUpdate(sess *session.Session, cmd *cobra.Command, fill func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, second string) error) {
+func setRunUpdate(
+	sess *session.Session, cmd *cobra.Command,
+	fill func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, second string) error,
+) {
 	f := cliflag.AddFormat(cmd)
 	cmd.ValidArgsFunction = completion.Args(sess, completion.MachineNames)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -68,8 +74,9 @@ func setRunUpdate(sess *session.Session, cmd *cobra.Command, fill func(ctx conte
 
 func diskCommand(sess *session.Session) *cobra.Command {
 	remove := &cobra.Command{
-		Use: "rm MACHINE VOLUME", Short: "Detach a disk and keep its volume", Args: command.Takes("MACHINE", "VOLUME"), Example: "  argon machine disk rm db logs",
-		Long: "A running guest is asked to release the disk. Unmount it in the guest first.",
+		Use: "rm MACHINE VOLUME", Short: "Detach a disk and keep its volume", Args: command.Takes("MACHINE", "VOLUME"),
+		Example: "  argon machine disk rm db logs",
+		Long:    "A running guest is asked to release the disk. Unmount it in the guest first.",
 	}
 	setRunUpdate(sess, remove, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, volume string) error {
 		req.Detach = []string{volume}
@@ -126,7 +133,8 @@ func diskSetCommand(sess *session.Session) *cobra.Command {
 		if !slices.Contains(m.GetMachine().GetMachine().GetSpec().GetVolumeIds(), v.GetVolume().GetVolume().GetMeta().GetId()) {
 			return fmt.Errorf("volume %s is not a disk of machine %s: see `argon machine show %[2]s`", volume, req.GetName())
 		}
-		_, err = session.CallWithProgress(ctx, sess, "growing volume "+volume, c.Volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: volume, SizeBytes: size.Bytes})
+		_, err = session.CallWithProgress(ctx, sess, "growing volume "+volume, c.Volumes.ResizeVolume,
+			&argonv1.ResizeVolumeRequest{Name: volume, SizeBytes: size.Bytes})
 		return err
 	})
 	return cmd

@@ -49,7 +49,8 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 	h.overrides = []modelFlag{
 		newModelFlag("chipset", "chipset", "chipset", func(m *argonv1.Model, e argonv1.Chipset) { m.Chipset = e }),
 		newModelFlag("disk-bus", "disk_bus", "disk bus", func(m *argonv1.Model, e argonv1.DiskBus) { m.DiskBus = e }),
-		newModelFlag("iothreads", "iothreads", "use a dedicated I/O thread for each virtio disk", func(m *argonv1.Model, e argonv1.Iothreads) { m.Iothreads = e }),
+		newModelFlag("iothreads", "iothreads", "use a dedicated I/O thread for each virtio disk",
+			func(m *argonv1.Model, e argonv1.Iothreads) { m.Iothreads = e }),
 		newModelFlag("nic", "nic", "NIC model", func(m *argonv1.Model, e argonv1.NicModel) { m.Nic = e }),
 		newModelFlag("pointer", "pointer", "pointing device", func(m *argonv1.Model, e argonv1.Pointer) { m.Pointer = e }),
 		newModelFlag("keyboard", "keyboard", "keyboard type", func(m *argonv1.Model, e argonv1.Keyboard) { m.Keyboard = e }),
@@ -91,7 +92,9 @@ func (h *modelFlags) fields() []specField {
 		}},
 	}
 	for _, one := range h.overrides {
-		fields = append(fields, specField{one.flag, one.path, func(m *argonv1.MachineSpec) error { return one.put(m.GetModel(), one.value) }})
+		fields = append(fields, specField{
+			one.flag, one.path, func(m *argonv1.MachineSpec) error { return one.put(m.GetModel(), one.value) },
+		})
 	}
 	return fields
 }
@@ -105,7 +108,10 @@ func formatModel(m *argonv1.Model) string {
 		return "Xen disks and NICs"
 	}
 	whole := hardware.Resolve(m)
-	parts := []string{record.FormatEnum(whole.GetChipset()), "disks on " + record.FormatEnum(whole.GetDiskBus()), "NIC " + record.FormatEnum(whole.GetNic())}
+	parts := []string{
+		record.FormatEnum(whole.GetChipset()), "disks on " + record.FormatEnum(whole.GetDiskBus()),
+		"NIC " + record.FormatEnum(whole.GetNic()),
+	}
 	if hardware.Iothreads(m) {
 		parts = append(parts, "iothreads")
 	}
@@ -128,7 +134,9 @@ func formatModel(m *argonv1.Model) string {
 }
 
 func profileCommand(sess *session.Session) *cobra.Command {
-	return command.Group("profile", "Show the virtual hardware profiles", "  argon machine profile ls\n  argon machine profile show legacy", profileListCommand(sess), profileShowCommand(sess))
+	return command.Group("profile", "Show the virtual hardware profiles",
+		"  argon machine profile ls\n  argon machine profile show legacy", profileListCommand(sess),
+		profileShowCommand(sess))
 }
 
 func profileListCommand(sess *session.Session) *cobra.Command {
@@ -153,7 +161,10 @@ var profileColumns = []output.Column[hardware.Profile]{
 }
 
 func profileShowCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "show NAME", Short: "Show and explain the settings of a hardware profile", Args: command.Takes("NAME"), Example: "  argon machine profile show legacy"}
+	cmd := &cobra.Command{
+		Use: "show NAME", Short: "Show and explain the settings of a hardware profile", Args: command.Takes("NAME"),
+		Example: "  argon machine profile show legacy",
+	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		p, ok := hardware.LookupProfile(args[0])

@@ -32,7 +32,8 @@ func NewCommand(sess *session.Session) *cobra.Command {
   argon machine ls
   argon machine console web`,
 		createCommand(sess), runCommand(sess), listCommand(sess), showCommand(sess),
-		startCommand(sess), stopCommand(sess), snapshot.NewMachineCommand(sess), removeCommand(sess), migrateCommand(sess), consoleCommand(sess),
+		startCommand(sess), stopCommand(sess), snapshot.NewMachineCommand(sess), removeCommand(sess),
+		migrateCommand(sess), consoleCommand(sess),
 		checkpointCommand(sess), suspendCommand(sess), resumeCommand(sess), cloneCommand(sess),
 		cloudInitCommand(sess), networkCommand(sess), vncCommand(sess), screenshotCommand(sess), setCommand(sess),
 		pauseCommand(sess), unpauseCommand(sess), resetCommand(sess), restartCommand(sess), renameCommand(sess),
@@ -261,7 +262,8 @@ func startCommand(sess *session.Session) *cobra.Command {
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
-	boot := cmd.Flags().String("boot", "", "boot from another device until the next reset, as `once=DEVICE`, where DEVICE is cd, floppy, network or disk")
+	boot := cmd.Flags().String("boot", "",
+		"boot from another device until the next reset, as `once=DEVICE`, where DEVICE is cd, floppy, network or disk")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		word, said := strings.CutPrefix(*boot, "once=")
 		once, known := record.ParseEnum[argonv1.BootFrom](word)
@@ -324,9 +326,10 @@ confirmation. Without a terminal it requires --yes.`,
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "machine %s removed", func(name string) error {
 			return confirm.Remove(ctx, sess, yes, "machine", name, func(accepted []string) error {
-				res, err := session.CallWithProgress(ctx, sess, "removing machine "+name, c.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{
-					Name: name, Force: req.GetForce(), KeepVolumes: req.GetKeepVolumes(), AcceptedLosses: accepted,
-				})
+				res, err := session.CallWithProgress(ctx, sess, "removing machine "+name, c.Machines.RemoveMachine,
+					&argonv1.RemoveMachineRequest{
+						Name: name, Force: req.GetForce(), KeepVolumes: req.GetKeepVolumes(), AcceptedLosses: accepted,
+					})
 				if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
 					fmt.Fprintf(sess.Err, "kept separately created volume %s (argon volume rm)\n", strings.Join(kept, ", "))
 				}

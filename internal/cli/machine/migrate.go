@@ -113,7 +113,9 @@ func Migrate(ctx context.Context, c *client.Client, name, to string) (summary st
 }
 
 // requestMigration starts a migration, or cancels the one in progress.
-func requestMigration(ctx context.Context, c *client.Client, req *argonv1.MigrateMachineRequest, name string, cancel bool) (*argonv1.MachineView, error) {
+func requestMigration(
+	ctx context.Context, c *client.Client, req *argonv1.MigrateMachineRequest, name string, cancel bool,
+) (*argonv1.MachineView, error) {
 	if cancel {
 		res, err := c.Machines.CancelMigration(ctx, &argonv1.CancelMigrationRequest{Name: name})
 		return res.GetMachine(), err
@@ -125,19 +127,22 @@ func requestMigration(ctx context.Context, c *client.Client, req *argonv1.Migrat
 
 // awaitMigration watches a machine until its migration ends. It returns an error if the outcome is
 // not the requested one.
-func awaitMigration(ctx context.Context, c *client.Client, v *argonv1.MachineView, cancel bool, progress func(string)) (*argonv1.MachineView, error) {
+func awaitMigration(
+	ctx context.Context, c *client.Client, v *argonv1.MachineView, cancel bool, progress func(string),
+) (*argonv1.MachineView, error) {
 	name, id := v.GetMachine().GetMeta().GetName(), v.GetMachine().GetAssignment().GetMigration().GetId()
 	if id == "" {
 		id = v.GetMachine().GetAssignment().GetLastMigration().GetId() // The migration has already ended.
 	}
-	err := watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name}, func(res *argonv1.WatchMachineResponse) (bool, error) {
-		v = res.GetMachine()
-		if mig := v.GetMachine().GetAssignment().GetMigration(); mig.GetId() == id {
-			progress(fmt.Sprintf("machine %s: %s", name, migrationState(mig)))
-			return false, nil
-		}
-		return migrationWaitDone(v, id, cancel)
-	})
+	err := watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name},
+		func(res *argonv1.WatchMachineResponse) (bool, error) {
+			v = res.GetMachine()
+			if mig := v.GetMachine().GetAssignment().GetMigration(); mig.GetId() == id {
+				progress(fmt.Sprintf("machine %s: %s", name, migrationState(mig)))
+				return false, nil
+			}
+			return migrationWaitDone(v, id, cancel)
+		})
 	return v, err
 }
 

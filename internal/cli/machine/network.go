@@ -48,7 +48,10 @@ is stopped, because published ports forward to it.`,
 }
 
 // machineNetworkChange returns a command that changes a machine's networks.
-func machineNetworkChange(sess *session.Session, verb, short, long, example string, edit func(*argonv1.SetMachineRequest, *argonv1.NetworkInterface)) *cobra.Command {
+func machineNetworkChange(
+	sess *session.Session, verb, short, long, example string,
+	edit func(*argonv1.SetMachineRequest, *argonv1.NetworkInterface),
+) *cobra.Command {
 	network := "NETWORK[,OPTION...]"
 	if verb == "rm" {
 		network = "NETWORK"
@@ -103,7 +106,9 @@ func networkListCommand(sess *session.Session) *cobra.Command {
 
 // addNetworks adds the --network flag to a command that creates a machine.
 func addNetworks(sess *session.Session, cmd *cobra.Command, networks *[]string) {
-	cmd.Flags().StringArrayVar(networks, "network", nil, "connect to a network, `NAME[,OPTION...]`, with the options "+networkcmd.NICOptions+" (repeatable; default: the network named default, if it exists)")
+	cmd.Flags().StringArrayVar(networks, "network", nil,
+		"connect to a network, `NAME[,OPTION...]`, with the options "+networkcmd.NICOptions+
+			" (repeatable; default: the network named default, if it exists)")
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
 	completion.Flag(sess, cmd, "network", completion.Names[*argonv1.Network])
 }

@@ -37,7 +37,8 @@ type p2vFlags struct {
 
 func (f *p2vFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.host, "ssh", "", "copy the disks of a running `HOST` over SSH, such as root@old; the command must run on a cluster server")
+	flags.StringVar(&f.host, "ssh", "",
+		"copy the disks of a running `HOST` over SSH, such as root@old; the command must run on a cluster server")
 	flags.StringVar(&f.command, "ssh-command", "ssh", "SSH command for reaching the source host, such as 'ssh -p 2222'")
 	flags.StringArrayVar(&f.disks, "disk", []string{"/dev/sda"}, "disk of the source host (repeatable; the first is the boot disk)")
 	flags.BoolVar(&f.sudo, "sudo", false, "use sudo to read the source host's disks")
@@ -63,7 +64,9 @@ type p2vDisk struct {
 
 // importHost runs one pass of a P2V import, which copies the disk data that changed since the
 // previous pass. After the final pass, it creates the machine.
-func importHost(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, f *p2vFlags) (*argonv1.MachineView, error) {
+func importHost(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, f *p2vFlags,
+) (*argonv1.MachineView, error) {
 	if _, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: req.GetName()}); err == nil {
 		return nil, fmt.Errorf("machine import: machine %s already exists: choose another name", req.GetName())
 	}
@@ -168,7 +171,8 @@ func copyHost(ctx context.Context, sess *session.Session, f *p2vFlags, all []p2v
 	if took := time.Since(began).Round(time.Second); f.last {
 		fmt.Fprintf(sess.Err, "host downtime was %s; keep the host off\n", took)
 	} else {
-		fmt.Fprintf(sess.Err, "copied in %s; run this again to copy further changes.\nWith --last, expect a downtime of %s to %[1]s before the machine is created.\n", took, compared.Round(time.Second))
+		fmt.Fprintf(sess.Err, "copied in %s; run this again to copy further changes.\nWith --last, expect a downtime of %s to %[1]s before the machine is created.\n",
+			took, compared.Round(time.Second))
 	}
 	return nil
 }
@@ -186,14 +190,16 @@ func ensureVolume(ctx context.Context, c *client.Client, one p2vDisk, req *argon
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
 		_, err := c.Volumes.CreateVolume(ctx, &argonv1.CreateVolumeRequest{
-			Name: one.volume, SizeBytes: size, Replicas: req.GetReplicas(), Storage: req.GetStorage(), Labels: map[string]string{p2vLabel: one.volume},
+			Name: one.volume, SizeBytes: size, Replicas: req.GetReplicas(), Storage: req.GetStorage(),
+			Labels: map[string]string{p2vLabel: one.volume},
 		})
 
 		return err
 	case err != nil:
 		return err
 	case res.GetVolume().GetVolume().GetMeta().GetLabels()[p2vLabel] != one.volume:
-		return fmt.Errorf("machine import: volume %s exists and is not from an earlier copy of a host (--ssh import): choose another name", one.volume)
+		return fmt.Errorf("machine import: volume %s exists and is not from an earlier copy of a host (--ssh import): choose another name",
+			one.volume)
 	case res.GetVolume().GetVolume().GetSizeBytes() != size:
 		return fmt.Errorf("machine import: disk %s has size %s, but its earlier copy in volume %s has size %s: choose another name, or remove that volume",
 			one.disk, output.Bytes(uint64(one.about.Size)), one.volume, output.Bytes(res.GetVolume().GetVolume().GetSizeBytes()))
@@ -207,7 +213,9 @@ func copyDisk(ctx context.Context, sess *session.Session, host p2v.Host, one p2v
 		return p2v.Pass{}, fmt.Errorf("connect to volume %s (run this on the server that the CLI is connected to): %w", one.volume, err)
 	}
 	bar := &transfer.PhaseBar{Sess: sess}
-	p, err := host.Copy(ctx, one.disk, one.about, volume, func(what string, done, total int64) { bar.Show(what+" "+one.disk, uint64(done), uint64(total)) })
+	p, err := host.Copy(ctx, one.disk, one.about, volume, func(what string, done, total int64) {
+		bar.Show(what+" "+one.disk, uint64(done), uint64(total))
+	})
 	bar.Finish()
 	return p, errors.Join(err, volume.Close())
 }

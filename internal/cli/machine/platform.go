@@ -23,9 +23,12 @@ type platformFlags struct {
 
 func (p *platformFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.Var(&p.architecture, "arch", "CPU architecture of a new machine: "+strings.Join(cliflag.Architectures(), ", ")+" (default: that of the image, or of the servers)")
+	f.Var(&p.architecture, "arch",
+		"CPU architecture of a new machine: "+strings.Join(cliflag.Architectures(), ", ")+
+			" (default: that of the image, or of the servers)")
 	f.StringVar(&p.hypervisor, "hypervisor", "", "hypervisor: qemu, xen, or any that fits (default any)")
-	f.StringVar(&p.xenMode, "xen-mode", "", "type of domain on Xen: pv, pvh or hvm (default hvm); a machine with this flag prefers Xen servers")
+	f.StringVar(&p.xenMode, "xen-mode", "",
+		"type of domain on Xen: pv, pvh or hvm (default hvm); a machine with this flag prefers Xen servers")
 	f.StringVar(&p.kernel, "kernel", "", "boot the kernel in this `IMAGE` instead of a boot loader on the disk")
 	f.StringVar(&p.initrd, "initrd", "", "`IMAGE` with the initial RAM disk for direct kernel boot")
 	f.StringVar(&p.commandLine, "cmdline", "", "kernel command line for direct kernel boot")
@@ -78,7 +81,8 @@ func formatHypervisor(s *argonv1.MachineSpec) string {
 // formatFirmware describes how a machine boots.
 func formatFirmware(s *argonv1.MachineSpec) string {
 	if boot := s.GetDirectBoot(); boot != nil {
-		return fmt.Sprintf("direct boot: kernel %s, initrd %s, command line %q", boot.GetKernel(), cmp.Or(boot.GetInitrd(), "none"), boot.GetCommandLine())
+		return fmt.Sprintf("direct boot: kernel %s, initrd %s, command line %q",
+			boot.GetKernel(), cmp.Or(boot.GetInitrd(), "none"), boot.GetCommandLine())
 	}
 	if p := hardware.PlatformOf(s); p.OnlyXen && p.XenMode != hardware.XenHVM {
 		return "PV GRUB"

@@ -104,7 +104,8 @@ func (r *runFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringVar(&r.container.User, "user", "", "run as `USER[:GROUP]` (default: the image's user)")
 	f.StringVar(&r.container.WorkDir, "workdir", "", "working directory `DIR` (default: the image's)")
 	secret.AddFlags(cmd, &r.secrets, &r.envSecrets)
-	f.StringArrayVar(&r.volumes, "volume", nil, "mount a volume, as `NAME:PATH[,OPTION...]`, such as data:/var/data,size=20GiB (repeatable)")
+	f.StringArrayVar(&r.volumes, "volume", nil,
+		"mount a volume, as `NAME:PATH[,OPTION...]`, such as data:/var/data,size=20GiB (repeatable)")
 	imagecmd.AddPullFlag(cmd, &r.pull)
 	completion.Flag(sess, cmd, "image", completion.ImageNames)
 	_ = f.MarkHidden("firmware") // the disk is built for one firmware

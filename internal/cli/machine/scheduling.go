@@ -28,13 +28,16 @@ type schedulingFlags struct {
 
 func (s *schedulingFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.Uint32Var(&s.order, "start-order", 0, "position in the project's start order; lower numbers start first and stop last, and 0 means after all numbered machines")
+	f.Uint32Var(&s.order, "start-order", 0,
+		"position in the project's start order; lower numbers start first and stop last, and 0 means after all numbered machines")
 	f.DurationVar(&s.delay, "start-delay", 0, "time that later machines in the start order wait after this machine has started")
 	f.BoolVar(&s.template, "template", false, "make the machine a template, which can be cloned but not started")
 	f.StringVar(&s.cpuset, "cpuset", "", "pin the machine to the host CPUs in `LIST`, such as 4-7,12")
 	f.Var(&s.hugePages, "huge-pages", "back the memory with huge pages of this size: 2MiB or 1GiB; 0 means normal pages")
-	f.StringSliceVar(&s.labels, "on-label", nil, "run only on servers with the label `KEY=VALUE` (repeatable; replaces the list, and \"\" clears it)")
-	f.StringSliceVar(&s.devices, "host-device", nil, "pass through a PCI or USB device from `POOL` (repeatable; replaces the list, and \"\" clears it)")
+	f.StringSliceVar(&s.labels, "on-label", nil,
+		"run only on servers with the label `KEY=VALUE` (repeatable; replaces the list, and \"\" clears it)")
+	f.StringSliceVar(&s.devices, "host-device", nil,
+		"pass through a PCI or USB device from `POOL` (repeatable; replaces the list, and \"\" clears it)")
 	completion.Words(cmd, "huge-pages", "2MiB", "1GiB")
 }
 

@@ -40,7 +40,8 @@ Unix socket that only you can access.`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
 	}
-	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:0", "`ADDRESS` to listen on (port 0 selects a free port), or the path of a Unix socket")
+	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:0",
+		"`ADDRESS` to listen on (port 0 selects a free port), or the path of a Unix socket")
 	completion.Files(cmd, "listen")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		ln, hint, err := ListenForViewer(ctx, listen)

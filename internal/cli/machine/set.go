@@ -52,10 +52,12 @@ A configuration that no server could provide is rejected.`,
 	var parts partFlags
 	parts.add(sess, cmd, req)
 	var networks []string
-	flags.StringArrayVar(&networks, "network", nil, "replace the machine's networks with `NAME[,OPTION...]`, with the options "+network.NICOptions+" (repeatable)")
+	flags.StringArrayVar(&networks, "network", nil,
+		"replace the machine's networks with `NAME[,OPTION...]`, with the options "+network.NICOptions+" (repeatable)")
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
 	completion.Flag(sess, cmd, "network", completion.Names[*argonv1.Network])
-	flags.Uint32Var(&req.Replicas, "replicas", 0, "number of replicas of the volumes created with the machine, and of its checkpoints: 1, 2 or 3")
+	flags.Uint32Var(&req.Replicas, "replicas", 0,
+		"number of replicas of the volumes created with the machine, and of its checkpoints: 1, 2 or 3")
 	flags.Func("machine-version", "`VERSION` of QEMU's machine type from the next start, such as 9.2, or newest",
 		func(version string) error {
 			switch version {

@@ -65,12 +65,16 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	f.Uint32Var(&s.weight, "cpu-weight", 0, "CPU weight relative to other machines under contention, 1 to 10000 (default 100)")
 	f.Uint64Var(&s.iops, "disk-iops", 0, "IOPS limit for all disks combined; 0 means no limit")
 	f.Var(&s.diskRate, "disk-rate", "throughput limit for all disks combined, in bytes per second, such as 50MiB; 0 means no limit")
-	f.Var(&s.networkRate, "network-rate", "bandwidth limit in bytes per second for each direction; applies to each NIC, and to all published ports combined; 0 means no limit")
-	f.StringVar(&s.onFailure, "on-failure", "", "failover `POLICY` when the machine's server is lost: restart, resume from the last checkpoint, or stay on that server (a new machine defaults to restart, or to stay with a local volume)")
-	f.DurationVar(&s.checkpointInterval, "checkpoint-interval", s.checkpointInterval, "interval between automatic checkpoints; 0 disables them")
+	f.Var(&s.networkRate, "network-rate",
+		"bandwidth limit in bytes per second for each direction; applies to each NIC, and to all published ports combined; 0 means no limit")
+	f.StringVar(&s.onFailure, "on-failure", "",
+		"failover `POLICY` when the machine's server is lost: restart, resume from the last checkpoint, or stay on that server (a new machine defaults to restart, or to stay with a local volume)")
+	f.DurationVar(&s.checkpointInterval, "checkpoint-interval", s.checkpointInterval,
+		"interval between automatic checkpoints; 0 disables them")
 	f.Uint32Var(&s.kept, "keep", s.kept, "number of automatic checkpoints to keep")
 	f.BoolVar(&s.pin, "pin", false, "exclude this machine from automatic rebalancing")
-	f.BoolVar(&s.mayMove, "may-move", false, "allow rebalancing to live-migrate this machine, even if the cluster's --balance mode does not move workloads")
+	f.BoolVar(&s.mayMove, "may-move", false,
+		"allow rebalancing to live-migrate this machine, even if the cluster's --balance mode does not move workloads")
 	f.StringVar(&s.priority, "priority", s.priority, "scheduling priority when capacity is short: low, ordinary, high or highest")
 	f.StringVar(&s.antiAffinity, "anti-affinity", "", "run machines with the same `GROUP` on different servers where possible")
 	f.StringVar(&s.affinity, "affinity", "", "run machines with the same `GROUP` on the same server if it has the capacity")
@@ -127,8 +131,14 @@ func (s *specFlags) fields() []specField {
 		{"cpu-cap", "limits.cpu_percent", put(func(m *argonv1.MachineSpec) { m.Limits.CpuPercent = uint32(s.cap) })},
 		{"cpu-weight", "limits.cpu_weight", put(func(m *argonv1.MachineSpec) { m.Limits.CpuWeight = s.weight })},
 		{"disk-iops", "limits.disk_iops", put(func(m *argonv1.MachineSpec) { m.Limits.DiskIops = s.iops })},
-		{"disk-rate", "limits.disk_bytes_per_second", put(func(m *argonv1.MachineSpec) { m.Limits.DiskBytesPerSecond = uint64(s.diskRate) })},
-		{"network-rate", "limits.network_bytes_per_second", put(func(m *argonv1.MachineSpec) { m.Limits.NetworkBytesPerSecond = uint64(s.networkRate) })},
+		{
+			"disk-rate", "limits.disk_bytes_per_second",
+			put(func(m *argonv1.MachineSpec) { m.Limits.DiskBytesPerSecond = uint64(s.diskRate) }),
+		},
+		{
+			"network-rate", "limits.network_bytes_per_second",
+			put(func(m *argonv1.MachineSpec) { m.Limits.NetworkBytesPerSecond = uint64(s.networkRate) }),
+		},
 		{"on-failure", "on_failure", func(m *argonv1.MachineSpec) (err error) {
 			m.OnFailure, err = cliflag.ParseEnum[argonv1.FailoverPolicy](s.onFailure, "restart, resume or stay")
 			return err

@@ -109,7 +109,10 @@ all writes stopped, and the machine then replaces the host.`,
 
 type machineImport = transfer.ImportStream[argonv1.ImportMachineRequest, argonv1.ImportMachineResponse]
 
-func importMachine(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, disks []vmimport.Upload) (*argonv1.ImportMachineResponse, error) {
+func importMachine(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest,
+	disks []vmimport.Upload,
+) (*argonv1.ImportMachineResponse, error) {
 	bar := &transfer.PhaseBar{Sess: sess}
 	defer bar.Finish()
 	send := func(stream machineImport) error {
@@ -197,7 +200,9 @@ atomically.`,
 	return cmd
 }
 
-func exportMachine(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.ExportMachineRequest, path string) (uint64, error) {
+func exportMachine(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.ExportMachineRequest, path string,
+) (uint64, error) {
 	out, err := renameio.NewPendingFile(path, renameio.WithPermissions(0o600))
 	if err != nil {
 		return 0, fmt.Errorf("machine export: %w", err)

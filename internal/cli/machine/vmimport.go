@@ -25,7 +25,10 @@ import (
 
 // importFiles creates a machine from the files of a VM that comes from any supported virtualization
 // product.
-func importFiles(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
+func importFiles(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string,
+	paths []string,
+) (*argonv1.ImportMachineResponse, error) {
 	if format != "" || slices.ContainsFunc(paths, transfer.IsStream) {
 		return importStreams(ctx, sess, c, req, format, paths)
 	}
@@ -58,7 +61,10 @@ func importFiles(ctx context.Context, sess *session.Session, c *client.Client, r
 }
 
 // importStreams uploads each source sequentially, without inspecting it.
-func importStreams(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string, paths []string) (*argonv1.ImportMachineResponse, error) {
+func importStreams(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string,
+	paths []string,
+) (*argonv1.ImportMachineResponse, error) {
 	sources, err := transfer.OpenSources(sess, paths)
 	if err != nil {
 		return nil, fmt.Errorf("machine import: %w", err)
@@ -95,7 +101,8 @@ func keepNICs(ctx context.Context, sess *session.Session, c *client.Client, s *a
 		}
 	}
 	for _, n := range s.GetNetworks() { // validate before the source host is stopped
-		if name := n.GetNetworkId(); name != "" && name != "user" && !slices.ContainsFunc(subnets, func(s subnet) bool { return s.network == name }) {
+		name := n.GetNetworkId()
+		if name != "" && name != "user" && !slices.ContainsFunc(subnets, func(s subnet) bool { return s.network == name }) {
 			return fmt.Errorf("machine import: network %q not found: see `argon network ls`", name)
 		}
 	}

@@ -44,7 +44,10 @@ func UntilStopped() waitGoal {
 }
 
 // waitAndPrint waits until the machine reaches the goal, and prints it.
-func waitAndPrint(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, want waitGoal, f output.Format) error {
+func waitAndPrint(
+	ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, want waitGoal,
+	f output.Format,
+) error {
 	p := sess.StartProgress("machine " + name)
 	v, err := Follow(ctx, c, name, wait, want, p.Set)
 	p.Stop()
@@ -68,13 +71,16 @@ func AwaitStart(ctx context.Context, sess *session.Session, c *client.Client, na
 
 // Follow watches a machine until it reaches the goal. It returns an error if the machine keeps
 // failing, makes no progress, has its desired state changed, or exceeds the timeout.
-func Follow(ctx context.Context, c *client.Client, name string, wait cliflag.Wait, want waitGoal, say func(string)) (v *argonv1.MachineView, err error) {
+func Follow(
+	ctx context.Context, c *client.Client, name string, wait cliflag.Wait, want waitGoal, say func(string),
+) (v *argonv1.MachineView, err error) {
 	w := newMachineWait(name, wait, want, time.Now())
-	err = watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name}, func(res *argonv1.WatchMachineResponse) (bool, error) {
-		v = res.GetMachine()
-		say(statusLine(v))
-		return w.evaluate(v, time.Now())
-	})
+	err = watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name},
+		func(res *argonv1.WatchMachineResponse) (bool, error) {
+			v = res.GetMachine()
+			say(statusLine(v))
+			return w.evaluate(v, time.Now())
+		})
 	return v, err
 }
 
@@ -127,7 +133,8 @@ func (w *machineWait) evaluate(v *argonv1.MachineView, now time.Time) (done bool
 	if w.failedPermanently(m.GetStatus(), now) {
 		return false, fmt.Errorf("machine %s: failed: %s", w.name, reason)
 	}
-	if looks := fmt.Sprint(statusLine(v), m.GetAssignment().GetEpoch(), m.GetRun().GetResume().GetVerified()); looks != w.lastSeen || m.GetStatus().GetAwaitsStartOrder() {
+	looks := fmt.Sprint(statusLine(v), m.GetAssignment().GetEpoch(), m.GetRun().GetResume().GetVerified())
+	if looks != w.lastSeen || m.GetStatus().GetAwaitsStartOrder() {
 		w.lastSeen, w.changed = looks, now
 	}
 	stall := workload.StallTimeout

@@ -20,8 +20,10 @@ type peerFlags struct {
 
 func addPeerFlags(cmd *cobra.Command) *peerFlags {
 	f := &peerFlags{}
-	cmd.Flags().StringVar(&f.address, "bgp-peer", "", "`ADDRESS` of the router to announce floating IPs to over BGP (see argon floating-ip)")
-	cmd.Flags().StringVar(&f.as, "bgp-as", "", "AS number of the servers, and of the BGP peer if it differs, as `LOCAL[:PEER]`, such as 64512:64513")
+	cmd.Flags().StringVar(&f.address, "bgp-peer", "",
+		"`ADDRESS` of the router to announce floating IPs to over BGP (see argon floating-ip)")
+	cmd.Flags().StringVar(&f.as, "bgp-as", "",
+		"AS number of the servers, and of the BGP peer if it differs, as `LOCAL[:PEER]`, such as 64512:64513")
 	cmd.Flags().StringVar(&f.password, "bgp-password", "", "`FILE` with the BGP session's TCP MD5 password")
 	cmd.Flags().Uint8Var(&f.hops, "bgp-hops", 0, "maximum number of `HOPS` to the BGP peer (default: directly connected)")
 	completion.Files(cmd, "bgp-password")

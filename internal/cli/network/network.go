@@ -62,11 +62,14 @@ machines join one VLAN of the bridge or NIC, and no addresses move.`,
   argon network create office --bridge br0
   argon network create phones --bridge eth0 --vlan 20`,
 	}
-	cmd.Flags().StringSliceVar(&overlay.Subnets, "subnet", nil, "IPv4 subnet, IPv6 subnet or both, such as 10.20.0.0/16 or fd12:3456:789a::/64 (default: a free subnet of each)")
+	cmd.Flags().StringSliceVar(&overlay.Subnets, "subnet", nil,
+		"IPv4 subnet, IPv6 subnet or both, such as 10.20.0.0/16 or fd12:3456:789a::/64 (default: a free subnet of each)")
 	cmd.Flags().BoolVar(&overlay.Isolated, "isolated", false, "block all outbound traffic from the network")
-	cmd.Flags().BoolVar(&overlay.NoNat, "no-nat", false, "keep the machines' source addresses on outbound traffic; external hosts need a return route")
+	cmd.Flags().BoolVar(&overlay.NoNat, "no-nat", false,
+		"keep the machines' source addresses on outbound traffic; external hosts need a return route")
 	cmd.Flags().Uint32Var(&overlay.Mtu, "mtu", 0, mtuUsage)
-	encrypt := cmd.Flags().Bool("encrypt", false, "encrypt the network's traffic between servers (default: if all servers' kernels support it)")
+	encrypt := cmd.Flags().Bool("encrypt", false,
+		"encrypt the network's traffic between servers (default: if all servers' kernels support it)")
 	lan := &argonv1.Bridged{}
 	cmd.Flags().StringVar(&lan.Bridge, "bridge", "", "host bridge or NIC that connects to an existing network")
 	cmd.Flags().Uint32Var(&lan.Vlan, "vlan", 0, "VLAN ID of a bridged network, 1 to 4094")

@@ -17,7 +17,9 @@ import (
 
 // confirmNIC asks for confirmation if --bridge names a NIC instead of an existing bridge. In that
 // case each server would create a bridge and add the NIC to it.
-func confirmNIC(ctx context.Context, sess *session.Session, c *client.Client, lan *argonv1.Bridged, sure confirm.Flag, f output.Format) error {
+func confirmNIC(
+	ctx context.Context, sess *session.Session, c *client.Client, lan *argonv1.Bridged, sure confirm.Flag, f output.Format,
+) error {
 	if lan.GetVlan() != 0 {
 		return nil // a VLAN's bridge has no addresses
 	}
@@ -56,7 +58,10 @@ func nicWarnings(servers []*argonv1.ServerView, name string) []string {
 	if len(all) == 0 {
 		return nil
 	}
-	lines := []string{fmt.Sprintf("%s is a NIC. These servers will create a bridge that takes over its addresses: %s.", name, strings.Join(all, ", "))}
+	lines := []string{
+		fmt.Sprintf("%s is a NIC. These servers will create a bridge that takes over its addresses: %s.",
+			name, strings.Join(all, ", ")),
+	}
 	if len(own) > 0 {
 		lines = append(lines,
 			fmt.Sprintf("%s carries the cluster address of these servers: %s.", name, strings.Join(own, ", ")),

@@ -31,7 +31,8 @@ var specFields = map[string]string{
 func addSpecFlags(cmd *cobra.Command) *argonv1.NotifierSpec {
 	s, flags := &settings{}, cmd.Flags()
 	flags.StringVar(&s.spec.WebhookUrl, "webhook", "", "post notifications as JSON to this `URL`")
-	flags.StringVar(&s.spec.SmtpServer, "smtp", "", "send email through `HOST:PORT`, with implicit TLS on port 465 and STARTTLS on other ports")
+	flags.StringVar(&s.spec.SmtpServer, "smtp", "",
+		"send email through `HOST:PORT`, with implicit TLS on port 465 and STARTTLS on other ports")
 	flags.StringVar(&s.spec.SmtpUser, "smtp-user", "", "log in to the SMTP server as `USER`")
 	flags.BoolVar(&s.spec.SmtpPlaintext, "smtp-plaintext", false, "send email without TLS")
 	flags.StringVar(&s.spec.From, "from", "", "email `ADDRESS` of the sender")

@@ -29,7 +29,8 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	return command.Group("notifier", "Send cluster warnings to a webhook or by email",
 		`  argon notifier create chat --webhook https://chat.example.com/hooks/TOKEN
   argon notifier test chat`,
-		createCommand(notifiers), listCommand(notifiers), showCommand(notifiers), setCommand(notifiers), testCommand(sess), removeCommand(notifiers))
+		createCommand(notifiers), listCommand(notifiers), showCommand(notifiers), setCommand(notifiers),
+		testCommand(sess), removeCommand(notifiers))
 }
 
 func createCommand(notifiers commands) *cobra.Command {

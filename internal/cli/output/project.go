@@ -13,7 +13,8 @@ import (
 // project.
 func withProject[T proto.Message](records []T, columns []Column[T]) []Column[T] {
 	const name = "project"
-	if slices.ContainsFunc(columns, func(c Column[T]) bool { return c.Name == name }) || !slices.ContainsFunc(records, func(r T) bool { return projectOf(r) != "" }) {
+	if slices.ContainsFunc(columns, func(c Column[T]) bool { return c.Name == name }) ||
+		!slices.ContainsFunc(records, func(r T) bool { return projectOf(r) != "" }) {
 		return columns
 	}
 	return slices.Insert(slices.Clone(columns), 1, Text(name, func(r T) string { return record.ProjectName(projectOf(r)) }))

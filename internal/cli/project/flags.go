@@ -30,7 +30,10 @@ type quota struct {
 var quotas = [...]quota{
 	{"cpus", "limit the project to `N` vCPUs", false, func(q *argonv1.Quota) **uint64 { return &q.Cpus }},
 	{"memory", "limit the memory of the project's workloads to `SIZE`", true, func(q *argonv1.Quota) **uint64 { return &q.MemoryBytes }},
-	{"storage", "limit the project's volumes, snapshots, shares and images to `SIZE`", true, func(q *argonv1.Quota) **uint64 { return &q.StorageBytes }},
+	{
+		"storage", "limit the project's volumes, snapshots, shares and images to `SIZE`", true,
+		func(q *argonv1.Quota) **uint64 { return &q.StorageBytes },
+	},
 	{"ips", "limit the project to `N` floating IPs and NICs in bridged networks", false, func(q *argonv1.Quota) **uint64 { return &q.Ips }},
 }
 

@@ -135,7 +135,8 @@ func useCommand(sess *session.Session) *cobra.Command {
 		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.ProjectNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if sess.Server == "" {
-				return fmt.Errorf("the project is saved with a login, and this command uses the admin socket: set ARGON_PROJECT=%s instead", args[0])
+				return fmt.Errorf("the project is saved with a login, and this command uses the admin socket: set ARGON_PROJECT=%s instead",
+					args[0])
 			}
 			if _, err := c.Access.GetProject(ctx, &argonv1.GetProjectRequest{Name: args[0]}); err != nil {
 				return err

@@ -42,7 +42,8 @@ var columns = []output.Column[*argonv1.Registry]{
 }
 
 func list(ctx context.Context, c *client.Client) ([]*argonv1.Registry, error) {
-	return query.Collect(client.All(ctx, c.Images.ListRegistries, &argonv1.ListRegistriesRequest{}, (*argonv1.ListRegistriesResponse).GetRegistries))
+	return query.Collect(client.All(ctx, c.Images.ListRegistries, &argonv1.ListRegistriesRequest{},
+		(*argonv1.ListRegistriesResponse).GetRegistries))
 }
 
 func hosts(ctx context.Context, c *client.Client) (names []string, err error) {

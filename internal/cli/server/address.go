@@ -47,7 +47,8 @@ Apps can select servers by label ("argon app run --on-label").`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&req.Address, "address", "", "IP address or hostname at which other servers reach the server")
-	cmd.Flags().StringVar(&req.DataAddress, "data-address", "", "IP address of the server on a second network, for volume data and redundancy, or \"none\" to remove it")
+	cmd.Flags().StringVar(&req.DataAddress, "data-address", "",
+		"IP address of the server on a second network, for volume data and redundancy, or \"none\" to remove it")
 	var roles []argonv1.Role
 	AddRoles(cmd, &roles)
 	labels.Add(cmd)
@@ -75,7 +76,8 @@ Apps can select servers by label ("argon app run --on-label").`,
 			fmt.Fprintf(sess.Out, "server %s is switching to data address %s\n", req.GetName(), req.GetDataAddress())
 			return nil
 		}
-		fmt.Fprintf(sess.Out, "server %s is moving to %s; `argon server ls` will show the new address shortly\n", req.GetName(), req.GetAddress())
+		fmt.Fprintf(sess.Out, "server %s is moving to %s; `argon server ls` will show the new address shortly\n",
+			req.GetName(), req.GetAddress())
 		return nil
 	})
 	return cmd
@@ -92,8 +94,10 @@ func setRoles(ctx context.Context, sess *session.Session, c *client.Client, f ou
 	if err != nil {
 		return err
 	}
-	if res.GetServer().GetServer().GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER && !slices.Contains(req.GetRoles(), argonv1.Role_ROLE_VOTE) {
-		fmt.Fprintf(sess.Err, "server %s will stop voting; the cluster needs three voters to survive the loss of one: check `argon status`\n", req.GetName())
+	if res.GetServer().GetServer().GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER &&
+		!slices.Contains(req.GetRoles(), argonv1.Role_ROLE_VOTE) {
+		fmt.Fprintf(sess.Err, "server %s will stop voting; the cluster needs three voters to survive the loss of one: check `argon status`\n",
+			req.GetName())
 	}
 	return output.PrintOne(sess.Out, f, res.GetServer(), Columns(sess))
 }

@@ -49,7 +49,8 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&req.Evacuate, "evacuate", false, "move volume and image replicas off the server as well as machines")
 	cmd.Flags().Uint32Var(&req.Parallel, "parallel", 2, "maximum number of concurrent moves, counted separately for machines and replicas")
-	cmd.Flags().BoolVar(&req.AllowDowntime, "allow-downtime", false, "drain even if powering off the server will lose quorum or make data unavailable")
+	cmd.Flags().BoolVar(&req.AllowDowntime, "allow-downtime", false,
+		"drain even if powering off the server will lose quorum or make data unavailable")
 	wait.AddBounded(cmd, time.Hour)
 	sure.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -83,16 +84,20 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 func drainEffects(v *argonv1.ServerView) (lines []string) {
 	name := v.GetServer().GetMeta().GetName()
 	if n := int(v.GetMachines()); n > 0 {
-		lines = append(lines, fmt.Sprintf("%s on server %s will be live-migrated, or shut down and started elsewhere if that is not possible", english.Plural(n, "machine", ""), name))
+		lines = append(lines, fmt.Sprintf("%s on server %s will be live-migrated, or shut down and started elsewhere if that is not possible",
+			english.Plural(n, "machine", ""), name))
 	}
 	if n := int(v.GetInstances()); n > 0 {
-		lines = append(lines, fmt.Sprintf("%s on server %s will be stopped, and restarted elsewhere if possible", english.Plural(n, "app instance", ""), name))
+		lines = append(lines, fmt.Sprintf("%s on server %s will be stopped, and restarted elsewhere if possible",
+			english.Plural(n, "app instance", ""), name))
 	}
 	return lines
 }
 
 // waitDrained waits until the drain is complete, and shows what remains to be moved off the server.
-func waitDrained(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.ServerView, wait cliflag.Wait) (*argonv1.ServerView, error) {
+func waitDrained(
+	ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.ServerView, wait cliflag.Wait,
+) (*argonv1.ServerView, error) {
 	name := v.GetServer().GetMeta().GetName()
 	p := sess.StartProgress("draining server " + name)
 	defer p.Stop()

@@ -61,9 +61,11 @@ the executable from the cluster.`,
 	flags.StringVar(&n.cluster, "cluster-name", "argon", "name of the cluster that --init creates")
 	flags.StringVar(&n.join, "join", "", "join the cluster of the server at `ADDRESS`")
 	flags.StringVar(&n.token, "token", "-", "join token, or - to read it from standard input")
-	flags.StringVar(&n.ceph, "ceph", "", "also install Ceph's packages for this `ROLE`: client (use Ceph stores) or server (also run Ceph's daemons)")
+	flags.StringVar(&n.ceph, "ceph", "",
+		"also install Ceph's packages for this `ROLE`: client (use Ceph stores) or server (also run Ceph's daemons)")
 	flags.StringVar(&n.hypervisor, "hypervisor", "qemu", "hypervisor to install: qemu, or xen, which takes effect after a reboot")
-	flags.StringSliceVar(&n.emulators, "emulator", nil, "also install QEMU and the firmware for machines of these `ARCHITECTURES`, such as aarch64,s390x")
+	flags.StringSliceVar(&n.emulators, "emulator", nil,
+		"also install QEMU and the firmware for machines of these `ARCHITECTURES`, such as aarch64,s390x")
 	flags.BoolVar(&n.minimal, "minimal", false, "do not install the packages for UEFI, TPM, disk health and file restore")
 	completion.Words(cmd, "hypervisor", "qemu", "xen")
 	completion.Words(cmd, "emulator", cliflag.Architectures()...)
@@ -170,7 +172,10 @@ func waitForServer(ctx context.Context, sess *session.Session, c *client.Client)
 }
 
 // initOrJoin creates or joins a cluster, unless the server is already a member of one.
-func initOrJoin(ctx context.Context, sess *session.Session, c *client.Client, n *installFlags, token string, now *argonv1.StatusResponse) error {
+func initOrJoin(
+	ctx context.Context, sess *session.Session, c *client.Client, n *installFlags, token string,
+	now *argonv1.StatusResponse,
+) error {
 	switch {
 	case now.GetState() != argonv1.ClusterState_CLUSTER_STATE_UNCONFIGURED:
 		fmt.Fprintln(sess.Out, "the server is running and is a member of a cluster; see `argon status`")

@@ -58,8 +58,10 @@ func AddJoinFlags(cmd *cobra.Command, name, zone, address, data *string, witness
 	cmd.Flags().StringVar(address, "address", "", "IP address or hostname at which other servers reach this one (default: autodetected)")
 	cmd.Flags().StringVar(data, "data-address", "", "IP address of this server on a second network, for volume data and redundancy")
 	AddNameFlag(cmd, name, "name of this server")
-	cmd.Flags().StringVar(zone, "zone", "", "zone (failure domain) of this server, such as a rack; a volume's replicas are spread over zones")
-	cmd.Flags().BoolVar(witness, "witness", false, "make this server a witness, which counts for quorum but stores no volumes and runs no machines")
+	cmd.Flags().StringVar(zone, "zone", "",
+		"zone (failure domain) of this server, such as a rack; a volume's replicas are spread over zones")
+	cmd.Flags().BoolVar(witness, "witness", false,
+		"make this server a witness, which counts for quorum but stores no volumes and runs no machines")
 }
 
 // AddNameFlag adds a --name flag that defaults to the hostname.

@@ -60,7 +60,8 @@ func showCommand(sess *session.Session) *cobra.Command {
 			return err
 		}
 		disks := res.GetServer().GetDisks()
-		if err := output.ShowOne(sess.Out, *f, res.GetServer(), Columns(sess), Details); err != nil || *f != output.Table || len(disks) == 0 {
+		if err := output.ShowOne(sess.Out, *f, res.GetServer(), Columns(sess), Details); err != nil ||
+			*f != output.Table || len(disks) == 0 {
 			return err
 		}
 		fmt.Fprintln(sess.Out)
@@ -118,7 +119,8 @@ func confirmRemoval(ctx context.Context, sess *session.Session, c *client.Client
 	if len(costs) == 0 || alive && !confined {
 		return nil // nothing to confirm, or the request will be refused
 	}
-	if err := confirm.Ask(ctx, sess, sure, append([]string{"removing server " + name + " has these consequences:"}, costs...), name); err != nil {
+	if err := confirm.Ask(ctx, sess, sure,
+		append([]string{"removing server " + name + " has these consequences:"}, costs...), name); err != nil {
 		return fmt.Errorf("remove server %s: %w", name, err)
 	}
 	return nil
@@ -279,7 +281,8 @@ func formatHypervisors(s *argonv1.Server) string {
 		}
 	}
 	if len(modes) > 0 {
-		parts = append(parts, fmt.Sprintf("xen (%s) with %s for domains", strings.Join(modes, ", "), output.Bytes(s.GetCapacity().GetXenMemoryBytes())))
+		parts = append(parts, fmt.Sprintf("xen (%s) with %s for domains",
+			strings.Join(modes, ", "), output.Bytes(s.GetCapacity().GetXenMemoryBytes())))
 	}
 	if len(architectures) > 0 {
 		parts = append(parts, fmt.Sprintf("qemu (%s)", strings.Join(architectures, ", ")))

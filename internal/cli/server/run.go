@@ -40,8 +40,11 @@ type serverFlags struct {
 
 func (f *serverFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.runDir, "run-dir", "", "directory for sockets (default "+daemon.DefaultRunDir("/var/lib/argon")+", or run/ in the data directory if --dir is set)")
-	flags.StringVar(&f.address, "address", "", "IP address or hostname at which other servers reach this one (default: detected and saved by init or join)")
+	flags.StringVar(&f.runDir, "run-dir", "",
+		"directory for sockets (default "+daemon.DefaultRunDir("/var/lib/argon")+
+			", or run/ in the data directory if --dir is set)")
+	flags.StringVar(&f.address, "address", "",
+		"IP address or hostname at which other servers reach this one (default: detected and saved by init or join)")
 	flags.IntVar(&f.apiPort, "api-port", 0, "TCP port for the API and for joining"+portDefault(daemon.DefaultAPIPort))
 	flags.IntVar(&f.dataPort, "data-port", 0, "TCP port for volume data"+portDefault(daemon.DefaultDataPort))
 	flags.IntVar(&f.peerPort, "peer-port", 0, "TCP port for etcd peer traffic between voters"+portDefault(daemon.DefaultPeerPort))
@@ -49,8 +52,10 @@ func (f *serverFlags) add(cmd *cobra.Command) {
 	flags.StringVar(&f.qemu, "qemu", "", "QEMU `EXECUTABLE` for machines of the server's architecture (default: found in PATH)")
 	flags.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
 	flags.StringVar(&f.watchdog, "watchdog", "", "hardware watchdog `DEVICE` that resets the host if fencing fails, such as /dev/watchdog")
-	flags.DurationVar(&f.stopTimeout, "stop-timeout", time.Minute, "how long a stopping server waits for its machines to migrate or shut down; 0 does not wait")
-	flags.IntVar(&f.startLimit, "start-limit", 0, "maximum number of machines that start at the same time; older machines start first (default one per CPU)")
+	flags.DurationVar(&f.stopTimeout, "stop-timeout", time.Minute,
+		"how long a stopping server waits for its machines to migrate or shut down; 0 does not wait")
+	flags.IntVar(&f.startLimit, "start-limit", 0,
+		"maximum number of machines that start at the same time; older machines start first (default one per CPU)")
 	completion.Files(cmd, "run-dir", "qemu", "watchdog")
 	completion.Words(cmd, "log-level", "debug", "info", "warn", "error")
 	flags.StringVar(&f.role, "role", "", "internal: the supervisor passes --role=daemon to start the daemon process")
@@ -123,7 +128,9 @@ func runServer(sess *session.Session, cmd *cobra.Command, f *serverFlags) error 
 	_ = unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC)
 	err = supervisor.Run(cmd.Context(), supervisor.Options{
 		OnFence: onFence,
-		Daemon:  f.daemonArgs(self, sess.Dir), Groups: cgroup.Options{Name: cgroup.ServerName(sess.Dir)}, Watchdog: f.watchdog, Restart: restart, StopTimeout: f.stopTimeout, FatalExitCode: command.ExitFinal, Output: output, Log: log.With("part", "supervisor"),
+		Daemon:  f.daemonArgs(self, sess.Dir), Groups: cgroup.Options{Name: cgroup.ServerName(sess.Dir)},
+		Watchdog: f.watchdog, Restart: restart, StopTimeout: f.stopTimeout, FatalExitCode: command.ExitFinal,
+		Output: output, Log: log.With("part", "supervisor"),
 	})
 	if exit := (*supervisor.ExitError)(nil); errors.As(err, &exit) {
 		return &command.ExitError{Code: exit.Code} // the daemon has already printed the reason
@@ -154,7 +161,10 @@ func restartOnHangup(ctx context.Context) (_ context.Context, stop func()) {
 
 // daemonArgs returns the daemon's command line.
 func (f *serverFlags) daemonArgs(self, dir string) []string {
-	args := []string{self, "server", "--role=daemon", "--dir", dir, "--log-level", f.logLevel, "--stop-timeout", f.stopTimeout.String(), "--start-limit", strconv.Itoa(f.startLimit)}
+	args := []string{
+		self, "server", "--role=daemon", "--dir", dir, "--log-level", f.logLevel, "--stop-timeout",
+		f.stopTimeout.String(), "--start-limit", strconv.Itoa(f.startLimit),
+	}
 	for _, o := range []struct{ flag, value string }{
 		{"run-dir", f.runDir}, {"address", f.address}, {"qemu", f.qemu},
 	} {

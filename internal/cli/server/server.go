@@ -14,7 +14,8 @@ func NewCommand(sess *session.Session) *cobra.Command {
   argon server --dir /srv/argon --address 10.0.0.1
   argon server install --init                     # run it under systemd
   argon server ls`,
-		installCommand(sess), listCommand(sess), showCommand(sess), drainCommand(sess), activateCommand(sess), setCommand(sess), meetCommand(sess),
+		installCommand(sess), listCommand(sess), showCommand(sess), drainCommand(sess), activateCommand(sess),
+		setCommand(sess), meetCommand(sess),
 		confirmOffCommand(sess), removeCommand(sess), uninstallCommand(sess))
 	cmd.Long = `Runs this host's server until it is interrupted. A new server waits for
 "argon init" or "argon join". It runs as two processes: the supervisor, which

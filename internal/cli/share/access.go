@@ -110,7 +110,8 @@ func (a *accessChange) applyToMachine(ctx context.Context, c *client.Client, nam
 		}
 	}
 	_, err = c.Machines.SetMachine(ctx, &argonv1.SetMachineRequest{
-		Name: machine, Spec: &argonv1.MachineSpec{Shares: mounts}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"shares"}}, Revision: m.GetMeta().GetRevision(),
+		Name: machine, Spec: &argonv1.MachineSpec{Shares: mounts},
+		UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"shares"}}, Revision: m.GetMeta().GetRevision(),
 	})
 
 	return err

@@ -120,7 +120,9 @@ its entry from /etc/fstab. With --on, neither open files nor fstab are checked.`
 }
 
 // unmountLocally removes a mount that is not busy and its fstab entry, and returns the server's name.
-func unmountLocally(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.UnmountShareRequest, force bool) (string, error) {
+func unmountLocally(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.UnmountShareRequest, force bool,
+) (string, error) {
 	server, recorded, err := localMount(ctx, sess, c, req.GetName(), req.GetPath())
 	if err != nil {
 		return "", err

@@ -94,7 +94,8 @@ func resizeCommand(sess *session.Session) *cobra.Command {
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		cliflag.PrintSizeNote(sess, "SIZE", size)
-		res, err := session.CallWithProgress(ctx, sess, "resizing share "+args[0], c.Shares.SetShare, &argonv1.SetShareRequest{Name: args[0], Spec: &argonv1.ShareSpec{SizeBytes: size.Bytes}})
+		res, err := session.CallWithProgress(ctx, sess, "resizing share "+args[0], c.Shares.SetShare,
+			&argonv1.SetShareRequest{Name: args[0], Spec: &argonv1.ShareSpec{SizeBytes: size.Bytes}})
 		if err != nil {
 			return err
 		}

@@ -33,7 +33,8 @@ func NewCommand(sess *session.Session) *cobra.Command {
   argon app run web --image nginx --instances 3 --share home:/var/www
   argon machine create dev --image debian --share home:/mnt/home`,
 		createCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), resizeCommand(sess), snapshotCommand(sess),
-		allowCommand(sess), denyCommand(sess), mountCommand(sess), unmountCommand(sess), removeCommand(sess), serveCommand(sess), holdCommand())
+		allowCommand(sess), denyCommand(sess), mountCommand(sess), unmountCommand(sess), removeCommand(sess),
+		serveCommand(sess), holdCommand())
 	cmd.Long = `A share is a replicated file system that many apps and machines can mount at
 once, over NFS. If its server fails, the share restarts on another server at the
 same address, and its clients continue after a pause. In a Ceph store, a share
@@ -169,9 +170,11 @@ create --snapshot". In a Ceph store, it is also in the share's .snap directory.`
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
 		name, snapshot := args[0], args[1]
 		if remove {
-			_, err = session.CallWithProgress(ctx, sess, "removing snapshot "+snapshot, c.Shares.RemoveShareSnapshot, &argonv1.RemoveShareSnapshotRequest{Name: name, Snapshot: snapshot})
+			_, err = session.CallWithProgress(ctx, sess, "removing snapshot "+snapshot, c.Shares.RemoveShareSnapshot,
+				&argonv1.RemoveShareSnapshotRequest{Name: name, Snapshot: snapshot})
 		} else {
-			_, err = session.CallWithProgress(ctx, sess, "taking snapshot "+snapshot, c.Shares.CreateShareSnapshot, &argonv1.CreateShareSnapshotRequest{Name: name, Snapshot: snapshot})
+			_, err = session.CallWithProgress(ctx, sess, "taking snapshot "+snapshot, c.Shares.CreateShareSnapshot,
+				&argonv1.CreateShareSnapshotRequest{Name: name, Snapshot: snapshot})
 		}
 		if err != nil {
 			return err
@@ -200,7 +203,8 @@ CIDR are not checked: unmount it there first.`,
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "share %s removed", func(name string) error {
 			return confirm.Remove(ctx, sess, yes, "share", name, func(accepted []string) error {
-				_, err := session.CallWithProgress(ctx, sess, "removing share "+name, c.Shares.RemoveShare, &argonv1.RemoveShareRequest{Name: name, AcceptedLosses: accepted, Abandon: *abandon})
+				_, err := session.CallWithProgress(ctx, sess, "removing share "+name, c.Shares.RemoveShare,
+					&argonv1.RemoveShareRequest{Name: name, AcceptedLosses: accepted, Abandon: *abandon})
 				return err
 			})
 		})

@@ -165,7 +165,9 @@ func printTable(sess *session.Session, r *simResult) error {
 const progressText = "simulating"
 
 // simulateBackup runs a simulation locally, on the catalog in a backup file.
-func simulateBackup(ctx context.Context, sess *session.Session, file string, req *argonv1.SimulateRequest) (*argonv1.SimulateResponse, error) {
+func simulateBackup(
+	ctx context.Context, sess *session.Session, file string, req *argonv1.SimulateRequest,
+) (*argonv1.SimulateResponse, error) {
 	st, head, err := recovery.ReadCopy(file)
 	if err != nil {
 		return nil, fmt.Errorf("sim: %w", err)

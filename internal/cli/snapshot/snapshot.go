@@ -243,7 +243,8 @@ var snapshotDetails = []output.Column[*argonv1.SnapshotView]{
 		if v.GetSnapshot().GetGroup() == "" {
 			return output.Plain("")
 		}
-		return output.Plain(fmt.Sprintf("%s (%s)", english.Plural(int(v.GetSnapshot().GetGroupSize()), "volume", ""), v.GetSnapshot().GetGroup()))
+		return output.Plain(fmt.Sprintf("%s (%s)", english.Plural(int(v.GetSnapshot().GetGroupSize()), "volume", ""),
+			v.GetSnapshot().GetGroup()))
 	}},
 	{Name: "labels", Value: func(v *argonv1.SnapshotView) output.Cell {
 		var labels []string
@@ -305,7 +306,8 @@ func snapshotGone(ctx context.Context, c *client.Client, machine string, p snaps
 		_, err := c.Snapshots.GetSnapshot(ctx, &argonv1.GetSnapshotRequest{Volume: p.volume, Name: p.name})
 		return watch.IsNotFound(err)
 	}
-	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, &argonv1.ListSnapshotsRequest{Machine: machine}, (*argonv1.ListSnapshotsResponse).GetSnapshots))
+	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots,
+		&argonv1.ListSnapshotsRequest{Machine: machine}, (*argonv1.ListSnapshotsResponse).GetSnapshots))
 	left := slices.ContainsFunc(list, func(s *argonv1.SnapshotView) bool { return s.GetSnapshot().GetName() == p.name })
 	return !left, err
 }

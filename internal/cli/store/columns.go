@@ -124,7 +124,8 @@ func disks(v view) string {
 		if d.GetWaitingFor() != "" {
 			condition += ", waiting for " + d.GetWaitingFor()
 		}
-		parts = append(parts, fmt.Sprintf("%s on %s (%s)", cephrecord.OSDName(d), v.GetServerNames()[d.GetServerId()], cmp.Or(d.GetProblem(), condition)))
+		parts = append(parts, fmt.Sprintf("%s on %s (%s)", cephrecord.OSDName(d), v.GetServerNames()[d.GetServerId()],
+			cmp.Or(d.GetProblem(), condition)))
 	}
 	return strings.Join(parts, ", ")
 }

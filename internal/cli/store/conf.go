@@ -58,7 +58,10 @@ func parseConf(text string, to *argonv1.CephConnection) (warnings []string, err 
 		return nil, errors.New("mon_host is not set")
 	}
 	if len(ignored) > 0 {
-		warnings = []string{"these options in ceph.conf are ignored: " + strings.Join(ignored, ", ") + "; set client options with `ceph config set`"}
+		warnings = []string{
+			"these options in ceph.conf are ignored: " + strings.Join(ignored, ", ") +
+				"; set client options with `ceph config set`",
+		}
 	}
 	return warnings, nil
 }

@@ -45,7 +45,8 @@ device that holds data or is in use is rejected. Add and remove disks later with
 		Example: "  argon store create big --disk s1:/dev/sdb --disk s2:/dev/sdb --disk s3:/dev/sdb",
 	}
 	cmd.Flags().StringArrayVar(&spec.Disks, "disk", nil, "empty block device, as `SERVER:PATH` (repeatable)")
-	cmd.Flags().Uint32Var(&spec.Replicas, "replicas", 0, "store `N` replicas of all data: 1, 2 or 3 (default 3, or the number of servers with disks if lower)")
+	cmd.Flags().Uint32Var(&spec.Replicas, "replicas", 0,
+		"store `N` replicas of all data: 1, 2 or 3 (default 3, or the number of servers with disks if lower)")
 	return creation(sess, cmd, func() (*argonv1.CreateStoreRequest, error) {
 		if len(spec.GetDisks()) == 0 {
 			return nil, command.Usagef(cmd, "at least one --disk is required")
@@ -129,13 +130,16 @@ func creation(sess *session.Session, cmd *cobra.Command, request func() (*argonv
 }
 
 // await shows progress until the leader has reported the store's health. A timeout of 0 means no limit.
-func await(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.StoreView, timeout time.Duration) (*argonv1.StoreView, error) {
+func await(
+	ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.StoreView, timeout time.Duration,
+) (*argonv1.StoreView, error) {
 	name, began := v.GetStore().GetMeta().GetName(), time.Now()
 	progress := sess.StartProgress(nextStep(v))
 	defer progress.Stop()
 	for v.GetStore().GetStatus().GetHealth() == 0 {
 		if timeout > 0 && time.Since(began) > timeout {
-			return nil, fmt.Errorf("store %s is not ready after %v (%s): its creation continues; see `argon store show %[1]s`", name, timeout, nextStep(v))
+			return nil, fmt.Errorf("store %s is not ready after %v (%s): its creation continues; see `argon store show %[1]s`",
+				name, timeout, nextStep(v))
 		}
 		if err := backoff.Sleep(ctx, 500*time.Millisecond); err != nil {
 			return nil, err
@@ -185,7 +189,8 @@ func setCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Change a store's replicas, monitors or key",
 		Example: "  argon store set big --replicas 3\n  argon store set old --keyring new.keyring",
-		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, Names), PreRunE: cliflag.CheckChangedReplicas(&req.Replicas),
+		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, Names),
+		PreRunE: cliflag.CheckChangedReplicas(&req.Replicas),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 0, "store `N` replicas of all data in a deployed store: 1, 2 or 3")
@@ -223,7 +228,10 @@ unchanged.`,
 		return sess.ForEach(args, "store %s removed", func(name string) error {
 			v, err := get(ctx, c, name)
 			if v.GetStore().GetDeployment() != nil {
-				err = confirm.Ask(ctx, sess, yes, []string{"The Ceph cluster of store " + name + " will be destroyed, including any pools that were created outside Argon."}, name)
+				err = confirm.Ask(ctx, sess, yes, []string{
+					"The Ceph cluster of store " + name +
+						" will be destroyed, including any pools that were created outside Argon.",
+				}, name)
 			}
 			if err != nil {
 				return err

@@ -85,5 +85,7 @@ func cpuCell(v view) output.Cell {
 }
 
 func rateColumn(name string, rate func(*argonv1.Sample) float32) output.Column[view] {
-	return output.Column[view]{Name: name, Value: func(v view) output.Cell { return output.Plain(output.Bytes(uint64(rate(v.GetSample())))) }}
+	return output.Column[view]{
+		Name: name, Value: func(v view) output.Cell { return output.Plain(output.Bytes(uint64(rate(v.GetSample())))) },
+	}
 }

@@ -47,7 +47,8 @@ func IsStream(path string) bool {
 
 // OpenMachine reads another product's machine or disks from local files.
 func OpenMachine(ctx context.Context, sess *session.Session, c *client.Client, paths []string) (*vmimport.Machine, error) {
-	return vmimport.Open(ctx, paths, cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), func(step string) { fmt.Fprintln(sess.Err, step) }, remoteConverter(ctx, c))
+	return vmimport.Open(ctx, paths, cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"),
+		func(step string) { fmt.Fprintln(sess.Err, step) }, remoteConverter(ctx, c))
 }
 
 // remoteConverter returns a converter that asks a server to convert another product's VM

@@ -51,7 +51,8 @@ other sessions, but leaves API tokens valid. To change your own password with
 		if err != nil {
 			return err
 		}
-		if _, err := c.Auth.SetPassword(ctx, &argonv1.SetPasswordRequest{User: name, Password: password, CurrentPassword: current}); err != nil {
+		if _, err := c.Auth.SetPassword(ctx,
+			&argonv1.SetPasswordRequest{User: name, Password: password, CurrentPassword: current}); err != nil {
 			return err
 		}
 		fmt.Fprintf(sess.Out, "password of %s changed\n", name)

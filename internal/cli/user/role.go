@@ -22,14 +22,16 @@ import (
 
 // NewRoleCommand returns the "argon role" command.
 func NewRoleCommand(sess *session.Session) *cobra.Command {
-	grant := bindingCommand(sess, "grant", "Grant a role to a user or a group", "%s is now %s\n", func(ctx context.Context, c *client.Client, v *argonv1.RoleView) error {
-		_, err := c.Access.GrantRole(ctx, &argonv1.GrantRoleRequest{User: v.GetUser(), Group: v.GetGroup(), Binding: v.GetBinding()})
-		return err
-	})
-	revoke := bindingCommand(sess, "revoke", "Revoke a role from a user or a group", "%s is no longer bound as %s\n", func(ctx context.Context, c *client.Client, v *argonv1.RoleView) error {
-		_, err := c.Access.RevokeRole(ctx, &argonv1.RevokeRoleRequest{User: v.GetUser(), Group: v.GetGroup(), Binding: v.GetBinding()})
-		return err
-	})
+	grant := bindingCommand(sess, "grant", "Grant a role to a user or a group",
+		"%s is now %s\n", func(ctx context.Context, c *client.Client, v *argonv1.RoleView) error {
+			_, err := c.Access.GrantRole(ctx, &argonv1.GrantRoleRequest{User: v.GetUser(), Group: v.GetGroup(), Binding: v.GetBinding()})
+			return err
+		})
+	revoke := bindingCommand(sess, "revoke", "Revoke a role from a user or a group",
+		"%s is no longer bound as %s\n", func(ctx context.Context, c *client.Client, v *argonv1.RoleView) error {
+			_, err := c.Access.RevokeRole(ctx, &argonv1.RevokeRoleRequest{User: v.GetUser(), Group: v.GetGroup(), Binding: v.GetBinding()})
+			return err
+		})
 	cmd := command.Group("role", "Grant and revoke roles", grant.Example+"\n  argon role ls", grant, revoke, roleListCommand(sess))
 	cmd.Long = `A role applies in one project or in the whole cluster. Each role includes the
 roles above it:
@@ -43,11 +45,14 @@ Only a cluster admin manages users, projects, quotas and servers.`
 	return cmd
 }
 
-func bindingCommand(sess *session.Session, verb, short, done string, call func(context.Context, *client.Client, *argonv1.RoleView) error) *cobra.Command {
+func bindingCommand(
+	sess *session.Session, verb, short, done string, call func(context.Context, *client.Client, *argonv1.RoleView) error,
+) *cobra.Command {
 	roles := cliflag.Enum[argonv1.AccessRole]{}.Known()
 	cmd := &cobra.Command{
-		Use: verb + " ROLE", Short: short, Args: command.Takes("ROLE"), ValidArgsFunction: cobra.FixedCompletions(roles, cobra.ShellCompDirectiveNoFileComp),
-		Example: fmt.Sprintf("  argon role %s editor --user alice --project shop\n  argon role %[1]s admin --group operations --cluster", verb),
+		Use: verb + " ROLE", Short: short, Args: command.Takes("ROLE"),
+		ValidArgsFunction: cobra.FixedCompletions(roles, cobra.ShellCompDirectiveNoFileComp),
+		Example:           fmt.Sprintf("  argon role %s editor --user alice --project shop\n  argon role %[1]s admin --group operations --cluster", verb),
 	}
 	v := &argonv1.RoleView{Binding: &argonv1.RoleBinding{}}
 	cmd.Flags().StringVar(&v.User, "user", "", "`NAME` of the user")
@@ -87,7 +92,10 @@ func subject(v *argonv1.RoleView) string {
 }
 
 func roleListCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List role bindings", Example: "  argon role ls\n  argon role ls --project shop", Args: command.NoArgs}
+	cmd := &cobra.Command{
+		Use: "ls", Short: "List role bindings", Example: "  argon role ls\n  argon role ls --project shop",
+		Args: command.NoArgs,
+	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := query.Collect(client.All(ctx, c.Access.ListRoles, &argonv1.ListRolesRequest{}, (*argonv1.ListRolesResponse).GetRoles))

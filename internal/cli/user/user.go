@@ -25,7 +25,8 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		`  argon user create alice
   argon role grant editor --user alice --project shop
   argon user ls`,
-		createCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), removeCommand(sess), passwordCommand(sess), totpCommand(sess))
+		createCommand(sess), listCommand(sess), showCommand(sess), setCommand(sess), removeCommand(sess),
+		passwordCommand(sess), totpCommand(sess))
 }
 
 func createCommand(sess *session.Session) *cobra.Command {

@@ -27,7 +27,8 @@ data is copied in the background, unless --linked is given.`,
 		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().BoolVar(&req.Linked, "linked", false, "share data with a snapshot of the source instead of copying it; the snapshot cannot be removed while the clone uses it")
+	cmd.Flags().BoolVar(&req.Linked, "linked", false,
+		"share data with a snapshot of the source instead of copying it; the snapshot cannot be removed while the clone uses it")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if strings.HasSuffix(args[0], "/") {
 			return command.Usagef(cmd, "the snapshot name in %q is empty", args[0])

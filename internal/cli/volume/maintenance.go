@@ -109,7 +109,9 @@ week; see argon cluster set.`,
 		}
 		view := res.GetVolume()
 		if wait {
-			view, err = watch.Volume(ctx, sess, c, args[0], func(v *argonv1.Volume) bool { return v.GetScrub().GetFinished() >= res.GetNumber() })
+			view, err = watch.Volume(ctx, sess, c, args[0], func(v *argonv1.Volume) bool {
+				return v.GetScrub().GetFinished() >= res.GetNumber()
+			})
 			if err != nil {
 				return err
 			}
@@ -121,10 +123,12 @@ week; see argon cluster set.`,
 		case !wait:
 			fmt.Fprintf(sess.Out, "volume %s: scrub requested: see `argon volume show %s`\n", args[0], args[0])
 		default:
-			fmt.Fprintf(sess.Out, "volume %s: %s compared, %d repaired\n", args[0], english.Plural(int(s.GetRegions()), "region", ""), s.GetRepaired())
+			fmt.Fprintf(sess.Out, "volume %s: %s compared, %d repaired\n",
+				args[0], english.Plural(int(s.GetRegions()), "region", ""), s.GetRepaired())
 		}
 		if wait && s.GetUnresolved() > 0 {
-			return errors.Join(err, fmt.Errorf("volume %s: %s, and no replica is known to be good, so the data cannot be repaired", args[0], regionsDiffer(s.GetUnresolved())))
+			return errors.Join(err, fmt.Errorf("volume %s: %s, and no replica is known to be good, so the data cannot be repaired",
+				args[0], regionsDiffer(s.GetUnresolved())))
 		}
 		return err
 	})

@@ -47,7 +47,8 @@ from the volume.`,
 	cliflag.AddProtectionChange(cmd)
 	labels.Add(cmd)
 	cmd.Flags().Uint32Var(&replicas, "replicas", 0, "number of replicas: 1, 2 or 3")
-	cmd.Flags().BoolVar(&allowDamage, "allow-damage", false, "finish a stalled live restore with zeros in place of the backup's damaged chunks")
+	cmd.Flags().BoolVar(&allowDamage, "allow-damage", false,
+		"finish a stalled live restore with zeros in place of the backup's damaged chunks")
 	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", "replicas", "label", "allow-damage", cliflag.ProtectionFlag)
 	cmd.PreRunE = cliflag.CheckChangedReplicas(&replicas)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -67,7 +68,10 @@ from the volume.`,
 			want.ServerLabels = nil
 		}
 		proto.Merge(want, &argonv1.Storage{ServerLabels: requested.GetServerLabels()})
-		req := &argonv1.SetVolumeRequest{Name: args[0], Storage: want, Replicas: replicas, DeletionProtection: cliflag.ProtectionChange(cmd), Revision: v.GetMeta().GetRevision()}
+		req := &argonv1.SetVolumeRequest{
+			Name: args[0], Storage: want, Replicas: replicas, DeletionProtection: cliflag.ProtectionChange(cmd),
+			Revision: v.GetMeta().GetRevision(),
+		}
 		req.AllowDamage = allowDamage
 		if !slices.ContainsFunc([]string{"class", "only-on", "remove-only-on"}, cmd.Flags().Changed) {
 			req.Storage, req.Revision = nil, 0 // Only the storage settings depend on the record that was read.

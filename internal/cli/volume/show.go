@@ -60,7 +60,8 @@ func showVolume(ctx context.Context, sess *session.Session, c *client.Client, v 
 		fmt.Fprintln(sess.Out, "now: "+line)
 	}
 	for _, r := range v.GetVolume().GetLostRanges() {
-		fmt.Fprintf(sess.Out, "warning: bytes %d-%d may be missing data that could not be restored from a backup\n", r.GetStart(), r.GetEnd()-1)
+		fmt.Fprintf(sess.Out, "warning: bytes %d-%d may be missing data that could not be restored from a backup\n",
+			r.GetStart(), r.GetEnd()-1)
 	}
 	if replicas := v.GetVolume().GetReplicas(); len(replicas) > 0 {
 		fmt.Fprintln(sess.Out)
@@ -72,7 +73,9 @@ func showVolume(ctx context.Context, sess *session.Session, c *client.Client, v 
 		return nil
 	}
 	fmt.Fprintln(sess.Out)
-	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, &argonv1.ListSnapshotsRequest{Volume: v.GetVolume().GetMeta().GetName()}, (*argonv1.ListSnapshotsResponse).GetSnapshots))
+	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots,
+		&argonv1.ListSnapshotsRequest{Volume: v.GetVolume().GetMeta().GetName()},
+		(*argonv1.ListSnapshotsResponse).GetSnapshots))
 	if err != nil {
 		return err
 	}
@@ -175,9 +178,15 @@ func scrubState(sess *session.Session, s *argonv1.Scrub) output.Cell {
 	case s.GetFinishedAt() == nil:
 		return output.Plain("never")
 	case s.GetUnresolved() > 0:
-		return output.Cell{Text: fmt.Sprintf("%s ago: %s, no replica is known to be good", output.Age(sess.Now(), s.GetFinishedAt()), regionsDiffer(s.GetUnresolved())), Color: output.Red}
+		return output.Cell{
+			Text: fmt.Sprintf("%s ago: %s, no replica is known to be good",
+				output.Age(sess.Now(), s.GetFinishedAt()), regionsDiffer(s.GetUnresolved())), Color: output.Red,
+		}
 	case s.GetRepaired() > 0:
-		return output.Cell{Text: fmt.Sprintf("%s ago: %s repaired", output.Age(sess.Now(), s.GetFinishedAt()), english.Plural(int(s.GetRepaired()), "region", "")), Color: output.Yellow}
+		return output.Cell{
+			Text: fmt.Sprintf("%s ago: %s repaired", output.Age(sess.Now(), s.GetFinishedAt()),
+				english.Plural(int(s.GetRepaired()), "region", "")), Color: output.Yellow,
+		}
 	}
 	return output.Cell{Text: output.Age(sess.Now(), s.GetFinishedAt()) + " ago: no differences", Color: output.Green}
 }

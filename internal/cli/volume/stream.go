@@ -50,13 +50,14 @@ only the changes since an earlier snapshot.`,
 	f := addFormatOf(cmd, exportFormats, "output format: raw, qcow2 or stream (default: from the file extension, otherwise raw)")
 	cmd.Flags().StringVar(&req.Since, "since", "", "export an incremental stream of the changes since this `SNAPSHOT`")
 	cmd.Flags().BoolVar(&force, "force", false, "overwrite an existing file")
-	_ = cmd.RegisterFlagCompletionFunc("since", func(cmd *cobra.Command, args []string, typed string) ([]cobra.Completion, cobra.ShellCompDirective) {
-		if len(args) == 0 {
-			return nil, cobra.ShellCompDirectiveNoFileComp
-		}
-		volume, _, _ := strings.Cut(args[0], "/")
-		return snapshot.Complete(sess, &snapshot.MachineFlag{})(cmd, []string{volume}, typed)
-	})
+	_ = cmd.RegisterFlagCompletionFunc("since",
+		func(cmd *cobra.Command, args []string, typed string) ([]cobra.Completion, cobra.ShellCompDirective) {
+			if len(args) == 0 {
+				return nil, cobra.ShellCompDirectiveNoFileComp
+			}
+			volume, _, _ := strings.Cut(args[0], "/")
+			return snapshot.Complete(sess, &snapshot.MachineFlag{})(cmd, []string{volume}, typed)
+		})
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
 		var ok bool
 		if req.Volume, req.Snapshot, ok = snapshot.SplitPath(args[0]); !ok {
@@ -281,7 +282,10 @@ verified first, so a damaged file changes nothing.
 }
 
 // importVolume uploads the data and shows the server's progress.
-func importVolume(ctx context.Context, c *client.Client, header *argonv1.ImportVolumeRequest_Header, data io.Reader, show transfer.ShowPhase) (*argonv1.ImportVolumeResponse, error) {
+func importVolume(
+	ctx context.Context, c *client.Client, header *argonv1.ImportVolumeRequest_Header, data io.Reader,
+	show transfer.ShowPhase,
+) (*argonv1.ImportVolumeResponse, error) {
 	send := func(stream transfer.ImportStream[argonv1.ImportVolumeRequest, argonv1.ImportVolumeResponse]) error {
 		if err := stream.Send(&argonv1.ImportVolumeRequest{Part: &argonv1.ImportVolumeRequest_Header_{Header: header}}); err != nil {
 			return err

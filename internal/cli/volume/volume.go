@@ -61,7 +61,8 @@ has no snapshots, and ties the machine that uses it to the server.`,
 	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 0, "number of replicas in the mirror: 1, 2 or 3 (default 2)")
 	cmd.Flags().StringVar(&req.Image, "image", "", "create the volume as a clone of this image")
 	cmd.Flags().StringVar(&snapshot, "snapshot", "", "create the volume as a clone of this snapshot, given as `VOLUME/NAME`")
-	cmd.Flags().BoolVar(&req.Trust, "trust", false, "allow containers to mount the file system of the image or snapshot; see argon volume trust")
+	cmd.Flags().BoolVar(&req.Trust, "trust", false,
+		"allow containers to mount the file system of the image or snapshot; see argon volume trust")
 	cmd.Flags().StringVar(&req.On, "on", "", "place a local volume on this `SERVER` (default: chosen by the cluster)")
 	cliflag.AddStorage(cmd, &req.Storage)
 	cliflag.AddProtection(cmd, &req.DeletionProtection)
@@ -187,7 +188,8 @@ the command lists them and asks for confirmation. Without a terminal it requires
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "volume %s removed", func(name string) error {
 			return confirm.Remove(ctx, sess, yes, "volume", name, func(accepted []string) error {
-				_, err := session.CallWithProgress(ctx, sess, "removing volume "+name, c.Volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: name, AcceptedLosses: accepted})
+				_, err := session.CallWithProgress(ctx, sess, "removing volume "+name, c.Volumes.RemoveVolume,
+					&argonv1.RemoveVolumeRequest{Name: name, AcceptedLosses: accepted})
 				return err
 			})
 		})

@@ -18,7 +18,9 @@ const PollInterval = 200 * time.Millisecond
 
 // Volume waits until the named volume satisfies the "want" predicate, and shows the volume's
 // activity in the meantime.
-func Volume(ctx context.Context, sess *session.Session, c *client.Client, name string, want func(*argonv1.Volume) bool) (v *argonv1.VolumeView, err error) {
+func Volume(
+	ctx context.Context, sess *session.Session, c *client.Client, name string, want func(*argonv1.Volume) bool,
+) (v *argonv1.VolumeView, err error) {
 	p := sess.StartProgress("volume " + name)
 	defer p.Stop()
 	err = Until(ctx, c.Volumes.WatchVolume, &argonv1.WatchVolumeRequest{Name: name}, func(res *argonv1.WatchVolumeResponse) (bool, error) {
@@ -69,7 +71,9 @@ func RemoveBase(
 
 // pollGone waits until an object no longer exists, and shows the progress of the volumes that must
 // be flattened first.
-func pollGone(ctx context.Context, sess *session.Session, c *client.Client, what string, waitsFor []string, gone func() (bool, error)) error {
+func pollGone(
+	ctx context.Context, sess *session.Session, c *client.Client, what string, waitsFor []string, gone func() (bool, error),
+) error {
 	p := sess.StartProgress(what)
 	defer p.Stop()
 	return poll(ctx, func() (bool, error) {

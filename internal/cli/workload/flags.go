@@ -94,7 +94,8 @@ func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*ar
 				}
 				v.Replicas = uint32(n)
 			default:
-				return nil, fmt.Errorf("--volume %q: unknown option %q (want ro, rw, size=, store=, replicas=, class=, only-on=, subpath=, nocopy, local, ext4 or xfs)", spec, part)
+				return nil, fmt.Errorf("--volume %q: unknown option %q (want ro, rw, size=, store=, replicas=, class=, only-on=, subpath=, nocopy, local, ext4 or xfs)",
+					spec, part)
 			}
 		}
 		list = append(list, v)

@@ -22,7 +22,9 @@ const preserveClientIP = ",preserve-client-ip"
 
 // AddPublish adds the --publish flag to a command.
 func AddPublish(cmd *cobra.Command, ports *[]string) {
-	cmd.Flags().StringArrayVarP(ports, "publish", "p", nil, "forward a port or range on every server, as `[IP:]HOST_PORT:PORT[/udp]`, such as 8080:80 or 5000-5009:5000-5009/udp; append "+preserveClientIP+" to keep source addresses (repeatable)")
+	cmd.Flags().StringArrayVarP(ports, "publish", "p", nil,
+		"forward a port or range on every server, as `[IP:]HOST_PORT:PORT[/udp]`, such as 8080:80 or 5000-5009:5000-5009/udp; append "+
+			preserveClientIP+" to keep source addresses (repeatable)")
 }
 
 // portPattern matches [[IP:]HOST_PORTS:]PORTS[/PROTOCOL][,preserve-client-ip].
@@ -57,7 +59,9 @@ func parsePort(spec string) (ports []*argonv1.PublishedPort, err error) {
 		return nil, fmt.Errorf("want at most %d ports; a floating IP can forward all ports", record.MaxPorts)
 	}
 	for i := range host {
-		ports = append(ports, &argonv1.PublishedPort{Address: address, ClusterPort: host[i], GuestPort: guest[i], Udp: m[4] == "udp", PreserveClientIp: m[5] != ""})
+		ports = append(ports, &argonv1.PublishedPort{
+			Address: address, ClusterPort: host[i], GuestPort: guest[i], Udp: m[4] == "udp", PreserveClientIp: m[5] != "",
+		})
 	}
 	return ports, nil
 }
@@ -83,7 +87,8 @@ func consecutive(a, b *argonv1.PublishedPort) bool {
 }
 
 func formatPortRange(first, last *argonv1.PublishedPort) string {
-	text := cliflag.FormatRange(first.GetClusterPort(), last.GetClusterPort()) + ":" + cliflag.FormatRange(first.GetGuestPort(), last.GetGuestPort())
+	text := cliflag.FormatRange(first.GetClusterPort(), last.GetClusterPort()) + ":" +
+		cliflag.FormatRange(first.GetGuestPort(), last.GetGuestPort())
 	if first.GetAddress() != "" {
 		text = net.JoinHostPort(first.GetAddress(), text)
 	}

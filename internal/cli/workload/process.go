@@ -19,8 +19,10 @@ type Env struct {
 
 // Add adds the flags to a command.
 func (e *Env) Add(cmd *cobra.Command) {
-	cmd.Flags().StringArrayVarP(&e.variables, "env", "e", nil, "set the environment variable `NAME=VALUE`; NAME alone copies the local value (repeatable)")
-	cmd.Flags().StringArrayVar(&e.files, "env-file", nil, "read environment variables from `FILE`, with one NAME=VALUE on each line (repeatable)")
+	cmd.Flags().StringArrayVarP(&e.variables, "env", "e", nil,
+		"set the environment variable `NAME=VALUE`; NAME alone copies the local value (repeatable)")
+	cmd.Flags().StringArrayVar(&e.files, "env-file", nil,
+		"read environment variables from `FILE`, with one NAME=VALUE on each line (repeatable)")
 }
 
 // Read returns the variables as NAME=VALUE. Later entries take precedence.

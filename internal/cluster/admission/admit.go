@@ -111,7 +111,8 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	if err := grantRoles(server, rec, req.GetRoles(), former.GetMeta().GetRevision() != 0); err != nil {
 		return nil, err
 	}
-	if ip := c.GetSettings().GetConsoleIp(); ip != "" && (record.SameAddress(ip, server.GetAddress()) || record.SameAddress(ip, server.GetDataAddress())) {
+	ip := c.GetSettings().GetConsoleIp()
+	if ip != "" && (record.SameAddress(ip, server.GetAddress()) || record.SameAddress(ip, server.GetDataAddress())) {
 		return nil, fmt.Errorf("address %s is the console IP: %w", ip, catalog.ErrExists)
 	}
 	if err := CheckConflicts(server, servers); err != nil {
@@ -186,7 +187,8 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 func checkLoopback(s *argonv1.Server, own string) error {
 	for _, address := range []string{s.GetAddress(), s.GetDataAddress()} {
 		if record.Loopback(address) && !record.Loopback(own) {
-			return fmt.Errorf("other servers cannot reach the loopback address %s: specify another with --address or --data-address", address)
+			return fmt.Errorf("other servers cannot reach the loopback address %s: specify another with --address or --data-address",
+				address)
 		}
 	}
 	return nil
@@ -210,14 +212,19 @@ func (e *RecordError) Unwrap() error { return e.Err }
 func CheckConflicts(s *argonv1.Server, servers []*argonv1.Server) error {
 	for _, other := range servers {
 		if other.GetMeta().GetName() == s.GetMeta().GetName() {
-			return &RecordError{Server: other.GetMeta().GetName(), Err: fmt.Errorf("server %q %w: choose another name with --name", s.GetMeta().GetName(), catalog.ErrExists)}
+			return &RecordError{
+				Server: other.GetMeta().GetName(),
+				Err: fmt.Errorf("server %q %w: choose another name with --name",
+					s.GetMeta().GetName(), catalog.ErrExists),
+			}
 		}
 		if data := s.GetDataAddress(); data != "" && other.GetDataPort() == s.GetDataPort() &&
 			(record.SameAddress(other.GetAddress(), data) || record.SameAddress(other.GetDataAddress(), data)) {
 			return fmt.Errorf("data address %s belongs to server %s: %w", data, other.GetMeta().GetName(), catalog.ErrExists)
 		}
-		if record.SameAddress(other.GetAddress(), s.GetAddress()) && (other.GetPeerPort() == s.GetPeerPort() || other.GetEtcdPort() == s.GetEtcdPort() ||
-			other.GetApiPort() == s.GetApiPort() || other.GetDataPort() == s.GetDataPort()) {
+		if record.SameAddress(other.GetAddress(), s.GetAddress()) &&
+			(other.GetPeerPort() == s.GetPeerPort() || other.GetEtcdPort() == s.GetEtcdPort() ||
+				other.GetApiPort() == s.GetApiPort() || other.GetDataPort() == s.GetDataPort()) {
 			return &RecordError{Server: other.GetMeta().GetName(), Err: fmt.Errorf("address %s belongs to server %s: use another address or other ports: %w",
 				s.GetAddress(), other.GetMeta().GetName(), catalog.ErrExists)}
 		}
@@ -231,11 +238,13 @@ func checkNetworks(s *argonv1.Server, networks []*catalogv1.Network) error {
 	for _, address := range record.HostAddresses(s) {
 		for _, n := range networks {
 			if lan := record.Range(n); lan.Contains(address) {
-				return fmt.Errorf("host address %s is in %s, the address range of network %s: change the host's address, or remove the network", address, lan, n.GetMeta().GetName())
+				return fmt.Errorf("host address %s is in %s, the address range of network %s: change the host's address, or remove the network",
+					address, lan, n.GetMeta().GetName())
 			}
 			for _, subnet := range record.Subnets(n) {
 				if n.GetSpec().GetBridged() == nil && subnet.Contains(address) {
-					return fmt.Errorf("host address %s is in %s, the subnet of network %s: change the host's address, or remove the network", address, subnet, n.GetMeta().GetName())
+					return fmt.Errorf("host address %s is in %s, the subnet of network %s: change the host's address, or remove the network",
+						address, subnet, n.GetMeta().GetName())
 				}
 			}
 		}
@@ -254,7 +263,8 @@ func checkTunnels(s *argonv1.Server, servers []*argonv1.Server, networks []*cata
 	for _, other := range servers {
 		theirs, err := netip.ParseAddr(other.GetAddress())
 		if err == nil && !other.GetWitness() && theirs.Unmap().Is4() != address.Unmap().Is4() {
-			return fmt.Errorf("cannot tunnel from address %s to server %s at %s: start the server with an --address of the same IP family", address, other.GetMeta().GetName(), theirs)
+			return fmt.Errorf("cannot tunnel from address %s to server %s at %s: start the server with an --address of the same IP family",
+				address, other.GetMeta().GetName(), theirs)
 		}
 	}
 	return nil

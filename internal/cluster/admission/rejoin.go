@@ -37,7 +37,11 @@ func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*ar
 			continue
 		}
 		if s.GetCertificateSerial() != who.Serial {
-			return nil, &RecordError{Server: s.GetMeta().GetName(), Err: fmt.Errorf("server %s has already rejoined with another certificate, and must be removed before it joins again", s.GetMeta().GetName())}
+			return nil, &RecordError{
+				Server: s.GetMeta().GetName(),
+				Err: fmt.Errorf("server %s has already rejoined with another certificate, and must be removed before it joins again",
+					s.GetMeta().GetName()),
+			}
 		}
 		return s, nil
 	}
@@ -57,7 +61,8 @@ func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, err
 			return who, nil
 		}
 	}
-	return pki.Identity{}, fmt.Errorf("%w of cluster %s: empty its directory first, then join it as a new server", ErrNotFormerMember, c.GetName())
+	return pki.Identity{}, fmt.Errorf("%w of cluster %s: empty its directory first, then join it as a new server",
+		ErrNotFormerMember, c.GetName())
 }
 
 // rejoinedRecord returns the catalog record for a server that rejoins the cluster. The record keeps

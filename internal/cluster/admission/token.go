@@ -171,7 +171,9 @@ func tokenRecord(ctx context.Context, p *etcd.Session, tok Token, now time.Time)
 // CreateToken creates a join token that admits the given number of servers and expires after ttl.
 // The servers can have only the given roles; an empty list allows all roles. Only the hash of the
 // secret is stored, so the returned text cannot be retrieved later.
-func (a *Admitter) CreateToken(ctx context.Context, servers uint32, ttl time.Duration, roles ...argonv1.Role) (string, *argonv1.Token, error) {
+func (a *Admitter) CreateToken(
+	ctx context.Context, servers uint32, ttl time.Duration, roles ...argonv1.Role,
+) (string, *argonv1.Token, error) {
 	p, err := a.session()
 	if err != nil {
 		return "", nil, err

@@ -123,7 +123,9 @@ func (l limitedKV) Range(ctx context.Context, r *etcdserverpb.RangeRequest, o ..
 	return limited(ctx, l.budget, l.KVClient.Range, r, o)
 }
 
-func (l limitedKV) DeleteRange(ctx context.Context, r *etcdserverpb.DeleteRangeRequest, o ...grpc.CallOption) (*etcdserverpb.DeleteRangeResponse, error) {
+func (l limitedKV) DeleteRange(
+	ctx context.Context, r *etcdserverpb.DeleteRangeRequest, o ...grpc.CallOption,
+) (*etcdserverpb.DeleteRangeResponse, error) {
 	return limited(ctx, l.budget, l.KVClient.DeleteRange, r, o)
 }
 

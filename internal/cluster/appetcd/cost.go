@@ -34,11 +34,13 @@ const (
 )
 
 // ErrResponseTooLarge reports a request that would load more than MaxResponseBytes.
-var ErrResponseTooLarge = status.Errorf(codes.ResourceExhausted, "request reads more than %d MiB: use a limit or a narrower range", MaxResponseBytes>>20)
+var ErrResponseTooLarge = status.Errorf(codes.ResourceExhausted,
+	"request reads more than %d MiB: use a limit or a narrower range", MaxResponseBytes>>20)
 
 var (
 	errTooManyOperations = status.Errorf(codes.InvalidArgument, "transaction has more than %d comparisons and operations", maxOperations)
-	errRepeatedReads     = status.Errorf(codes.InvalidArgument, "transaction reads a key more than %d times, which exceeds the limit", maxReadsPerKey)
+	errRepeatedReads     = status.Errorf(codes.InvalidArgument,
+		"transaction reads a key more than %d times, which exceeds the limit", maxReadsPerKey)
 )
 
 // footprint lists the key ranges that an etcd request loads into memory. For a transaction, it

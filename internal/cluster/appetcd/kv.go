@@ -118,7 +118,9 @@ func (k *kvServer) Compact(ctx context.Context, r *etcdserverpb.CompactionReques
 
 // applyWithinQuota runs an operation that adds data, unless the app or the shared etcd is over its
 // quota.
-func (k *kvServer) applyWithinQuota(ctx context.Context, op *etcdserverpb.RequestOp) (*etcdserverpb.ResponseOp, *etcdserverpb.ResponseHeader, error) {
+func (k *kvServer) applyWithinQuota(
+	ctx context.Context, op *etcdserverpb.RequestOp,
+) (*etcdserverpb.ResponseOp, *etcdserverpb.ResponseHeader, error) {
 	res, err := k.upstream.Txn(ctx, &etcdserverpb.TxnRequest{Compare: k.quotaChecks, Success: []*etcdserverpb.RequestOp{op}})
 	if err != nil {
 		return nil, nil, err

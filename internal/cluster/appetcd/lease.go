@@ -25,7 +25,8 @@ type leaseServer struct {
 func (l *leaseServer) LeaseGrant(ctx context.Context, r *etcdserverpb.LeaseGrantRequest) (*etcdserverpb.LeaseGrantResponse, error) {
 	chosen := r.ID != 0
 	if r.ID < 0 || r.ID >= 1<<leaseBits {
-		return nil, status.Errorf(codes.InvalidArgument, "invalid lease ID %d: use an ID below %d, or 0 to have one assigned", r.ID, int64(1)<<leaseBits)
+		return nil, status.Errorf(codes.InvalidArgument,
+			"invalid lease ID %d: use an ID below %d, or 0 to have one assigned", r.ID, int64(1)<<leaseBits)
 	}
 	for {
 		id := r.ID
@@ -74,7 +75,9 @@ func (l *leaseServer) translateExisting(id int64) (int64, error) {
 	return l.lease(id)
 }
 
-func (l *leaseServer) LeaseKeepAlive(stream grpc.BidiStreamingServer[etcdserverpb.LeaseKeepAliveRequest, etcdserverpb.LeaseKeepAliveResponse]) error {
+func (l *leaseServer) LeaseKeepAlive(
+	stream grpc.BidiStreamingServer[etcdserverpb.LeaseKeepAliveRequest, etcdserverpb.LeaseKeepAliveResponse],
+) error {
 	if !l.essential {
 		if !l.budget.keepAliveStreams.TryAdd(1, maxKeepAliveStreams) {
 			return errKeepAliveStreams
@@ -97,7 +100,9 @@ func (l *leaseServer) LeaseKeepAlive(stream grpc.BidiStreamingServer[etcdserverp
 	}, func(r *etcdserverpb.LeaseKeepAliveResponse) { r.ID = localLeaseID(r.ID) })
 }
 
-func (l *leaseServer) LeaseTimeToLive(ctx context.Context, r *etcdserverpb.LeaseTimeToLiveRequest) (*etcdserverpb.LeaseTimeToLiveResponse, error) {
+func (l *leaseServer) LeaseTimeToLive(
+	ctx context.Context, r *etcdserverpb.LeaseTimeToLiveRequest,
+) (*etcdserverpb.LeaseTimeToLiveResponse, error) {
 	id, err := l.translateExisting(r.ID)
 	if err != nil {
 		return nil, err

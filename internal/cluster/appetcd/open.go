@@ -108,7 +108,8 @@ func (p *App) Backlog() *Gauge { return &p.budget.backlog }
 func (p *App) Space(name string) *Space {
 	prefix := dataPrefix + p.id + "/" + name + "/"
 	return &Space{
-		etcd: p.etcd, budget: p.budget, prefix: []byte(prefix), end: []byte(clientv3.GetPrefixRangeEnd(prefix)), leaseBase: p.number << leaseBits,
+		etcd: p.etcd, budget: p.budget, prefix: []byte(prefix), end: []byte(clientv3.GetPrefixRangeEnd(prefix)),
+		leaseBase:   p.number << leaseBits,
 		quotaChecks: []*etcdserverpb.Compare{absent(FullKey), absent(fullKeyPrefix + p.id)},
 	}
 }

@@ -29,7 +29,8 @@ const (
 // errServerWatchStreams means that a server has too many watch streams. It has the code Unavailable
 // so that clients retry. The server's limit grows with its number of instances, so a retry can
 // succeed once the voter learns of a newly assigned instance.
-var errServerWatchStreams = status.Errorf(codes.Unavailable, "too many watch streams from one server (limit: %d per container)", MaxWatchStreams)
+var errServerWatchStreams = status.Errorf(codes.Unavailable,
+	"too many watch streams from one server (limit: %d per container)", MaxWatchStreams)
 
 // ServerBudget counts the watches of one server at one member of the shared etcd. The zero value
 // is ready, and safe for concurrent use.

@@ -23,7 +23,8 @@ const MaxCatchUpBytes = 16 << 20
 const compactedRevision = -1
 
 // ErrEventsTooLarge ends a watch stream whose next response would exceed MaxResponseBytes.
-var ErrEventsTooLarge = exhausted("watch response is larger than %d MiB: read the keys again and watch from their revision", MaxResponseBytes>>20)
+var ErrEventsTooLarge = exhausted("watch response is larger than %d MiB: read the keys again and watch from their revision",
+	MaxResponseBytes>>20)
 
 // WatchCost limits the memory that a voter spends on one watch stream. The zero value is ready to
 // use and is safe for concurrent use.

@@ -22,7 +22,9 @@ import (
 // IssueClient signs a certificate for a remote administrator and records it in the catalog. req
 // carries a DER-encoded PKCS #10 request. The "life" argument is the certificate's lifetime, and
 // the "by" argument identifies the requester.
-func (i *Issuer) IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *argonv1.User, life time.Duration, by string) (string, error) {
+func (i *Issuer) IssueClient(
+	ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *argonv1.User, life time.Duration, by string,
+) (string, error) {
 	p, err := i.Session()
 	if err != nil {
 		return "", err
@@ -136,7 +138,8 @@ func (i *Issuer) Renew(ctx context.Context, req *argonv1.RenewCertificateRequest
 	}
 	csr, err := x509.ParseCertificateRequest(req.GetCertificateRequest())
 	if err != nil || !pki.SamePublicKey(csr.PublicKey, was.PublicKey) {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("certificate request does not match the current certificate's key"))
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			errors.New("certificate request does not match the current certificate's key"))
 	}
 	s, err := p.Store.Servers.Get(ctx, who.ID)
 	if err != nil && !errors.Is(err, catalog.ErrNotFound) {

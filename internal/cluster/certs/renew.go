@@ -91,7 +91,8 @@ func (r *Renewer) Run(ctx context.Context, view *catalog.View) error {
 		changed, now := view.ChangedAmong(catalog.KindServer, catalog.KindCluster), p.Credentials.Bundle()
 		wait := renewIn(now.Identity.Expires, r.Now(), r.Boottime()-started)
 		st := view.State()
-		if now.Signer != now.CA() || st != nil && pki.IsConfined(now.Certificate.Leaf) != record.Confined(st.Servers.Get(p.Identity.ServerID)) {
+		if now.Signer != now.CA() ||
+			st != nil && pki.IsConfined(now.Certificate.Leaf) != record.Confined(st.Servers.Get(p.Identity.ServerID)) {
 			wait = 0
 		}
 		if wait == 0 && st != nil {
@@ -206,7 +207,10 @@ func (r *Renewer) signLocally(ctx context.Context, was *pki.Bundle, request []by
 	id := r.Identity()
 	// Issue the certificate with the vote role. This server has read the CA key, so it is an etcd
 	// member, and an etcd member is never confined.
-	self := &argonv1.Server{Meta: &argonv1.Meta{Id: id.ServerID, Name: id.ServerName}, Address: id.Address, Roles: []argonv1.Role{record.RoleVote}}
+	self := &argonv1.Server{
+		Meta: &argonv1.Meta{Id: id.ServerID, Name: id.ServerName}, Address: id.Address,
+		Roles: []argonv1.Role{record.RoleVote},
+	}
 	return ca.IssueServer(request, self, was.Identity.Serial, r.Now())
 }
 

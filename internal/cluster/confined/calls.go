@@ -167,7 +167,9 @@ func (c call) reportUsage(ctx context.Context, req *confinedv1.ReportUsageReques
 	return &confinedv1.ReportUsageResponse{}, c.Store.PutUsage(ctx, u)
 }
 
-func (c call) reportVolumeStatus(ctx context.Context, req *confinedv1.ReportVolumeStatusRequest) (*confinedv1.ReportVolumeStatusResponse, error) {
+func (c call) reportVolumeStatus(
+	ctx context.Context, req *confinedv1.ReportVolumeStatusRequest,
+) (*confinedv1.ReportVolumeStatusResponse, error) {
 	if err := c.spend(ctx, req, minWrite); err != nil {
 		return nil, err
 	}

@@ -134,7 +134,8 @@ func (c checker) checkAddress(own *argonv1.Server, address string) error {
 			return denied("use address %s of server %s", address, other.GetMeta().GetName())
 		}
 	}
-	if set := c.st.Cluster.GetSettings(); record.SameAddress(set.GetConsoleIp(), address) || record.SameAddress(set.GetConsoleName(), address) {
+	set := c.st.Cluster.GetSettings()
+	if record.SameAddress(set.GetConsoleIp(), address) || record.SameAddress(set.GetConsoleName(), address) {
 		return denied("use the console's address %s", address)
 	}
 	if record.Loopback(address) && !record.Loopback(own.GetAddress()) {

@@ -52,7 +52,8 @@ func (c call) grantLease(ctx context.Context, req *confinedv1.GrantLeaseRequest)
 	if err != nil {
 		return nil, fmt.Errorf("grant a lease to server %s: %w", c.caller, err)
 	}
-	return &confinedv1.GrantLeaseResponse{LeaseId: granted.GetID()}, c.Store.PutLease(ctx, clientv3.LeaseID(granted.GetID()), granted.GetHeader().GetRevision(), l)
+	return &confinedv1.GrantLeaseResponse{LeaseId: granted.GetID()},
+		c.Store.PutLease(ctx, clientv3.LeaseID(granted.GetID()), granted.GetHeader().GetRevision(), l)
 }
 
 // renewLease hands the stream to etcd's own keep-alive handler.

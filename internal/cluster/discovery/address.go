@@ -84,7 +84,8 @@ func pickAddress(all []hostAddress, routed []netip.Addr) (netip.Addr, error) {
 		names = append(names, fmt.Sprintf("%s (%s)", a.ip, a.iface))
 	}
 	slices.Sort(names)
-	return netip.Addr{}, fmt.Errorf("this host has no default route and several addresses, %s: specify with --address which one other servers should use", strings.Join(names, ", "))
+	return netip.Addr{}, fmt.Errorf("this host has no default route and several addresses, %s: specify with --address which one other servers should use",
+		strings.Join(names, ", "))
 }
 
 // normalizeAddr unmaps an IPv4-mapped address and removes the zone.

@@ -71,7 +71,8 @@ func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) 
 	}
 	caller := identity.EndpointFromProto(req.GetSelf())
 	if who.Kind != pki.KindServer || who.ID != caller.ServerID || !record.ValidAddress(caller.Address) {
-		return nil, fmt.Errorf("invalid address announcement for server %q at %q: a server may announce only its own valid address", caller.ServerID, caller.Address)
+		return nil, fmt.Errorf("invalid address announcement for server %q at %q: a server may announce only its own valid address",
+			caller.ServerID, caller.Address)
 	}
 	// Do not save the address of a confined server. The address is of no use, because the catalog
 	// cannot be reached through such a server. Saving it would also let that server force repeated
@@ -126,7 +127,9 @@ func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (
 	defer transport.CloseIdleConnections()
 	// Do not follow redirects. A redirect to an http URL would bypass TLS, and could reach this
 	// server's loopback interface.
-	direct := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	direct := &http.Client{
+		Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
 	c := argonv1connect.NewServerServiceClient(direct, "https://"+hostPort, connect.WithReadMaxBytes(maxIntroduction))
 	res, err := c.Introduce(ctx, &argonv1.IntroduceRequest{Self: id.Self().Proto()})
 	if err != nil {
@@ -144,7 +147,8 @@ func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (
 func introductionError(hostPort string, err error) error {
 	var network *net.OpError
 	if errors.As(err, &network) || errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("no server of this cluster responds at %s: check the address and that the daemon is running there: %w", hostPort, err)
+		return fmt.Errorf("no server of this cluster responds at %s: check the address and that the daemon is running there: %w",
+			hostPort, err)
 	}
 	return fmt.Errorf("no server of this cluster responds at %s: %w", hostPort, err)
 }
@@ -169,7 +173,8 @@ func (i *Introducer) Seek(ctx context.Context) {
 		calls.SetLimit(maxConcurrentIntroductions)
 		for _, w := range hints {
 			calls.Go(func() error {
-				if w.ServerID == "" || w.ServerID == i.Identity().ServerID { // introduce would treat an empty ID as an operator's request and accept any server.
+				if w.ServerID == "" || w.ServerID == i.Identity().ServerID {
+					// introduce would treat an empty ID as an operator's request and accept any server.
 					return nil
 				}
 				res, err := i.introduce(ctx, w.APIAddress(), w.ServerID)

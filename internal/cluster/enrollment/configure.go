@@ -57,7 +57,9 @@ func configure[R any](ctx context.Context, e *Enrollment, requested, peerAddress
 // applyMembership opens the server's ports and then calls the "do" function, which performs the
 // Init or Join. The ports must be listening before the server's address is announced to other
 // servers. The caller must hold e.configuring.
-func applyMembership[R any](ctx context.Context, e *Enrollment, requested, peerAddress string, do func(address string) (*R, error)) (*R, error) {
+func applyMembership[R any](
+	ctx context.Context, e *Enrollment, requested, peerAddress string, do func(address string) (*R, error),
+) (*R, error) {
 	if chans.IsClosed(e.listening) {
 		res, err := do(requested)
 		e.markConfigured()

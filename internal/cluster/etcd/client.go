@@ -31,7 +31,10 @@ type refusalObserver struct{ creds *pki.Credentials }
 var ErrConfined = status.Error(codes.PermissionDenied, "a server without the vote role has no direct access to the catalog's etcd")
 
 // observeStream is a grpc.StreamClientInterceptor that detects ErrConfined.
-func (o refusalObserver) observeStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (o refusalObserver) observeStream(
+	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
+	opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	stream, err := open(ctx, desc, cc, method, opts...)
 	if err != nil {
 		return nil, err
@@ -77,7 +80,9 @@ func NewClient(creds *pki.Credentials, endpoints []string, scale Scale, paths *m
 		DialOptions: []grpc.DialOption{
 			grpc.WithConnectParams(grpc.ConnectParams{
 				// Reconnect quickly to a server that comes back.
-				Backoff:           grpcbackoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+				Backoff: grpcbackoff.Config{
+					BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second,
+				},
 				MinConnectTimeout: handshakeTimeout,
 			}),
 			grpc.WithChainUnaryInterceptor(refusalObserver{creds}.observeUnary, withLeader), grpc.WithContextDialer(silence.dial),
@@ -100,7 +105,10 @@ var ErrRemovedServer = status.Error(codes.PermissionDenied, identity.ErrRemoved.
 
 // observeUnary is a grpc.UnaryClientInterceptor that detects ErrRemovedServer and ErrConfined in
 // any of this server's requests.
-func (o refusalObserver) observeUnary(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func (o refusalObserver) observeUnary(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
 	err := invoke(ctx, method, req, reply, cc, opts...)
 	if errors.Is(err, ErrRemovedServer) {
 		o.creds.Removed.Notify()

@@ -150,7 +150,8 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		stopping()
-		return nil, fmt.Errorf("port %d or %d on %s is in use: stop the process that uses it, or choose other ports with --peer-port and --etcd-port", c.Ports.Peer, c.Ports.Etcd, c.Address)
+		return nil, fmt.Errorf("port %d or %d on %s is in use: stop the process that uses it, or choose other ports with --peer-port and --etcd-port",
+			c.Ports.Peer, c.Ports.Etcd, c.Address)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		stopping()
 		return nil, fmt.Errorf("%s is not an address of this host: choose one with --address", c.Address)
@@ -362,7 +363,9 @@ func HardQuota(quota int64) int64 { return 2 * quota }
 
 // HasMember reports whether a server is a member of this etcd. A nil etcd has no members.
 func (e *Server) HasMember(serverID string) bool {
-	return e != nil && slices.ContainsFunc(e.Embedded.Server.Cluster().Members(), func(m *membership.Member) bool { return m.Name == serverID })
+	return e != nil && slices.ContainsFunc(e.Embedded.Server.Cluster().Members(), func(m *membership.Member) bool {
+		return m.Name == serverID
+	})
 }
 
 // MaxLearners is the maximum number of concurrent learners. etcd is configured with the same limit.

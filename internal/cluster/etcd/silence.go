@@ -145,7 +145,9 @@ func (c *watchedConn) probe() {
 	defer c.probes.Done()
 	switch alive := c.watch.alive(c.probeCtx, c.address); {
 	case c.probeCtx.Err() != nil:
-	case alive || c.reads.Load() != reads: // Any data that arrived during the probe also proves that the server is alive; a busy server may be slower to complete a handshake.
+	case alive || c.reads.Load() != reads:
+		// Any data that arrived during the probe also proves that the server is alive; a busy server may be
+		// slower to complete a handshake.
 		c.rearm()
 	default:
 		_ = c.Conn.Close() // Pending reads and writes return the error.

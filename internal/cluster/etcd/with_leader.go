@@ -54,8 +54,12 @@ func normalizeStopped(err error) error {
 // time out. With etcd's require-leader option, such a member rejects them without side effects, and
 // the call is retried on the next member, whose link may be intact. A call that reaches only stalled
 // members is retried until ctx is done, so that it outlasts a stall of all disks.
-func withLeader(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	if !strings.HasPrefix(method, "/etcdserverpb.KV/") && method != "/etcdserverpb.Lease/LeaseGrant" && !strings.HasPrefix(method, confined.MethodPrefix) {
+func withLeader(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
+	if !strings.HasPrefix(method, "/etcdserverpb.KV/") && method != "/etcdserverpb.Lease/LeaseGrant" &&
+		!strings.HasPrefix(method, confined.MethodPrefix) {
 		return normalizeStopped(invoke(ctx, method, req, reply, cc, opts...))
 	}
 	ctx = clientv3.WithRequireLeader(ctx)

@@ -108,7 +108,9 @@ func (r *Recorder) fetch(ctx context.Context, serverID string, req *argonv1.Fetc
 	}
 }
 
-func (r *Recorder) fetchPage(ctx context.Context, serverID string, req *argonv1.FetchSamplesRequest) (*argonv1.FetchSamplesResponse, error) {
+func (r *Recorder) fetchPage(
+	ctx context.Context, serverID string, req *argonv1.FetchSamplesRequest,
+) (*argonv1.FetchSamplesResponse, error) {
 	if serverID == r.ServerID {
 		return r.Store.Fetch(time.Now(), req), nil
 	}

@@ -77,7 +77,8 @@ func (d Dir) Load() (*Server, *pki.Credentials, error) {
 		return nil, nil, fmt.Errorf("%s is corrupt: %w", d.identityFile(), err)
 	}
 	if id.Schema != identitySchema {
-		return nil, nil, fmt.Errorf("directory %s %w: it has layout version %d, but this binary supports %d: install the version of argon that created it, or a newer one", d, ErrLayout, id.Schema, identitySchema)
+		return nil, nil, fmt.Errorf("directory %s %w: it has layout version %d, but this binary supports %d: install the version of argon that created it, or a newer one",
+			d, ErrLayout, id.Schema, identitySchema)
 	}
 	creds, err := d.loadCredentials()
 	if err != nil {
@@ -136,7 +137,9 @@ func (d Dir) Begin() error {
 
 // Clear removes everything that init and join write.
 func (d Dir) Clear() error {
-	for _, path := range []string{d.identityFile(), d.CatalogData(), d.CAFile(), d.CertFile(), d.KeyFile(), d.Path(successionFile), d.unfinished()} {
+	for _, path := range []string{
+		d.identityFile(), d.CatalogData(), d.CAFile(), d.CertFile(), d.KeyFile(), d.Path(successionFile), d.unfinished(),
+	} {
 		if err := os.RemoveAll(path); err != nil {
 			return fmt.Errorf("clear data directory: %w", err)
 		}
@@ -275,7 +278,8 @@ func (d Dir) CheckSuperseded(id *Server) error {
 	if !Exists(d.SupersededFile()) {
 		return nil
 	}
-	return fmt.Errorf("%w: server %s of cluster %s: add it again with `argon cluster rejoin`", pki.ErrSuperseded, id.ServerName, id.ClusterName)
+	return fmt.Errorf("%w: server %s of cluster %s: add it again with `argon cluster rejoin`",
+		pki.ErrSuperseded, id.ServerName, id.ClusterName)
 }
 
 // AddSuccessions appends the saved succession certificates to the certificate chain in c. These

@@ -175,5 +175,6 @@ func (id Server) ShuffledVoters() []Endpoint {
 // Client returns a client for the server's API. The caller must call done to release it.
 func (w Endpoint) Client(config *tls.Config) (_ argonv1connect.ClusterServiceClient, done func()) {
 	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}
-	return argonv1connect.NewClusterServiceClient(&http.Client{Transport: transport}, "https://"+w.APIAddress()), transport.CloseIdleConnections
+	return argonv1connect.NewClusterServiceClient(&http.Client{Transport: transport}, "https://"+w.APIAddress()),
+		transport.CloseIdleConnections
 }

@@ -160,7 +160,9 @@ func jitter(servers, tries int) time.Duration {
 // when the cluster's TTL setting changes. Before such a replacement, Keep passes the new deadline
 // for guests to the "limit" function, unless that function is nil. If the function fails, the
 // previous lease stays in place.
-func (h *Holder) Keep(ctx context.Context, view *catalog.View, limit func(until time.Duration) error, onRenewed func(until time.Duration)) error {
+func (h *Holder) Keep(
+	ctx context.Context, view *catalog.View, limit func(until time.Duration) error, onRenewed func(until time.Duration),
+) error {
 	p, err := h.Session()
 	if err != nil {
 		return err
@@ -263,7 +265,9 @@ type leaseRenewer struct {
 
 func (h *Holder) newRenewer(p *etcd.Session, times leaseTimes, onRenewed func(until time.Duration)) *leaseRenewer {
 	return &leaseRenewer{
-		client: p.Client, leases: confinableLeases{etcdserverpb.NewLeaseClient(p.Client.ActiveConnection()), p.ConfinedClient}, typed: p.ConfinedClient,
+		client: p.Client, leases: confinableLeases{
+			etcdserverpb.NewLeaseClient(p.Client.ActiveConnection()), p.ConfinedClient,
+		}, typed: p.ConfinedClient,
 		store: p.Store, lease: &h.lease, boottime: h.Boottime, now: h.Now, log: h.Log,
 		times: times, onRenewed: onRenewed, record: &argonv1.Lease{ServerId: p.Identity.ServerID, RunId: h.RunID},
 		errLog: loop.ErrorLog{Log: h.Log, Message: "failed to hold server lease; retrying"},

@@ -36,9 +36,11 @@ func (r *Runner) appEtcdTarget(p *etcd.Session, view *catalog.View) etcdTarget {
 				return err
 			}
 			if !full {
-				return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_INFO, "app-etcd-space-recovered", "the app etcd accepts writes again")
+				return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_INFO, "app-etcd-space-recovered",
+					"the app etcd accepts writes again")
 			}
-			return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_ERROR, "app-etcd-full", "the app etcd is full and rejects puts until space is freed: "+why)
+			return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_ERROR, "app-etcd-full",
+				"the app etcd is full and rejects puts until space is freed: "+why)
 		},
 		sweep: func(ctx context.Context, st *catalog.State) error {
 			return appetcd.Sweep(ctx, p.Apps.Current(), func(ctx context.Context, id string) (bool, error) {

@@ -76,7 +76,9 @@ const (
 )
 
 func (s maintenanceStep) String() string {
-	return fmt.Sprintf("%s (%s)", [...]string{"nothing", "compact", "mark full", "clear full marker", "defragment", "transfer leadership", "disarm", "recount"}[s.kind], s.reason)
+	return fmt.Sprintf("%s (%s)",
+		[...]string{"nothing", "compact", "mark full", "clear full marker", "defragment", "transfer leadership", "disarm", "recount"}[s.kind],
+		s.reason)
 }
 
 // planMaintenance returns the next step that keeps etcd within its quota, such as a compaction or a

@@ -119,9 +119,11 @@ func (r *Runner) catalogTarget(p *etcd.Session, view *catalog.View) etcdTarget {
 				return err
 			}
 			if !full {
-				return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_INFO, "catalog-space-recovered", "the catalog accepts new records again")
+				return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_INFO, "catalog-space-recovered",
+					"the catalog accepts new records again")
 			}
-			return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_ERROR, "catalog-full", "the catalog is full and rejects new records until space is freed: "+why)
+			return appendQuotaEvent(ctx, p, argonv1.Severity_SEVERITY_ERROR, "catalog-full",
+				"the catalog is full and rejects new records until space is freed: "+why)
 		},
 		sweep: p.Store.SweepContent,
 	}
@@ -278,7 +280,8 @@ func (u *maintainer) execute(ctx context.Context, step maintenanceStep) error {
 			if a.GetAlarm() != etcdserverpb.AlarmType_NOSPACE {
 				continue
 			}
-			if _, err := u.client().AlarmDisarm(bounded, &clientv3.AlarmMember{MemberID: a.GetMemberID(), Alarm: a.GetAlarm()}); err != nil {
+			if _, err := u.client().AlarmDisarm(bounded,
+				&clientv3.AlarmMember{MemberID: a.GetMemberID(), Alarm: a.GetAlarm()}); err != nil {
 				return err
 			}
 		}
@@ -340,5 +343,7 @@ func (r *Runner) CatalogLoad(ctx context.Context) (*argonv1.CatalogUsage, error)
 	if err != nil {
 		return nil, fmt.Errorf("get catalog size: %w", err)
 	}
-	return &argonv1.CatalogUsage{UsedBytes: uint64(res.GetDbSizeInUse()), QuotaBytes: uint64(r.CatalogQuota), FileBytes: uint64(res.GetDbSize())}, nil
+	return &argonv1.CatalogUsage{
+		UsedBytes: uint64(res.GetDbSizeInUse()), QuotaBytes: uint64(r.CatalogQuota), FileBytes: uint64(res.GetDbSize()),
+	}, nil
 }

@@ -154,7 +154,9 @@ func hasLearner(members []member) bool {
 // updatedURLs holds the peer URLs that have already been updated in etcd after an address change.
 // The member list might not show those updates yet, because it reflects only what the responding
 // member knows.
-func (a *etcdCluster) membersOf(list []*etcdserverpb.Member, servers *catalog.Records[*argonv1.Server], updatedURLs map[uint64]string) []member {
+func (a *etcdCluster) membersOf(
+	list []*etcdserverpb.Member, servers *catalog.Records[*argonv1.Server], updatedURLs map[uint64]string,
+) []member {
 	byPeer, byMember := make(map[string]string, servers.Len()), make(map[uint64]string, servers.Len())
 	for id, s := range servers.All() {
 		byPeer[a.peerURL(s)] = id
@@ -177,7 +179,8 @@ func (a *etcdCluster) membersOf(list []*etcdserverpb.Member, servers *catalog.Re
 		}
 		members[i] = member{
 			id: m.ID, server: owner, learner: m.IsLearner, started: m.Name != "",
-			moved: s != nil && (s.GetAddressChanges() > 0 && updatedURLs[m.ID] != a.peerURL(s) || !slices.Equal(m.PeerURLs, []string{a.peerURL(s)})),
+			moved: s != nil && (s.GetAddressChanges() > 0 && updatedURLs[m.ID] != a.peerURL(s) ||
+				!slices.Equal(m.PeerURLs, []string{a.peerURL(s)})),
 		}
 	}
 	return members

@@ -137,7 +137,8 @@ func (e planInput) lost(m member) bool {
 func (e planInput) hasSuccessor() bool {
 	voters := e.voters()
 	return slices.ContainsFunc(e.servers, func(s candidate) bool {
-		return s.downFor == 0 && !s.ineligible && !s.drained && !slices.ContainsFunc(voters, func(m member) bool { return m.server == s.id })
+		return s.downFor == 0 && !s.ineligible && !s.drained &&
+			!slices.ContainsFunc(voters, func(m member) bool { return m.server == s.id })
 	})
 }
 

@@ -28,7 +28,8 @@ func (m *Manager) LeadRelays(ctx context.Context, view *catalog.View, least int)
 	for ctx.Err() == nil {
 		if st := view.State(); st != nil {
 			current := st.Cluster.GetRelayIds()
-			if next := planRelays(l.candidates(st), current, least, record.VoterGrace(st.Cluster.GetSettings())); !slices.Equal(next, current) {
+			next := planRelays(l.candidates(st), current, least, record.VoterGrace(st.Cluster.GetSettings()))
+			if !slices.Equal(next, current) {
 				_, err := p.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.RelayIds = next })
 				if !errLog.Report(ctx, err) {
 					m.Log.Info("changed relays", "servers", next)

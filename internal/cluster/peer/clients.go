@@ -56,7 +56,10 @@ type Clients struct {
 // NewClients returns a Clients. The server function looks up a server's record by ID, and config
 // returns the TLS configuration that authenticates a given server. The paths monitor fails
 // connections over between the two addresses of a server.
-func NewClients(server func(id string) *argonv1.Server, config func(serverID string, protocols ...string) *tls.Config, paths *multipath.Monitor) *Clients {
+func NewClients(
+	server func(id string) *argonv1.Server, config func(serverID string, protocols ...string) *tls.Config,
+	paths *multipath.Monitor,
+) *Clients {
 	return &Clients{server: server, config: config, links: dataLinks{now: time.Now, failed: paths.Failed}, paths: paths}
 }
 
@@ -203,7 +206,9 @@ func (p *Clients) DialReplica(ctx context.Context, serverID string, protocols ..
 
 // dialData implements DialData. If the server has two addresses, it passes the TCP connection to
 // track, which has the parameters of multipath.Monitor.Track.
-func (p *Clients) dialData(ctx context.Context, serverID string, track func(conn net.Conn, address, other string), protocols []string) (*tls.Conn, error) {
+func (p *Clients) dialData(
+	ctx context.Context, serverID string, track func(conn net.Conn, address, other string), protocols []string,
+) (*tls.Conn, error) {
 	s := p.server(serverID)
 	if s == nil {
 		return nil, fmt.Errorf("server %s is not part of the cluster", serverID)

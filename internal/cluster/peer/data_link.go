@@ -36,7 +36,9 @@ type dataLinks struct {
 
 // connect dials the server's data address if it has one that responds, and its main address
 // otherwise.
-func (l *dataLinks) connect(ctx context.Context, s *argonv1.Server, dial func(address string, timeout time.Duration) (*tls.Conn, error)) (*tls.Conn, error) {
+func (l *dataLinks) connect(
+	ctx context.Context, s *argonv1.Server, dial func(address string, timeout time.Duration) (*tls.Conn, error),
+) (*tls.Conn, error) {
 	link := s.GetDataAddress()
 	if link == "" {
 		return dial(s.GetAddress(), HandshakeTimeout)

@@ -95,7 +95,8 @@ func (p *Bundle) WithCertificate(cert *x509.Certificate, now time.Time) (*Bundle
 	if err != nil {
 		return nil, fmt.Errorf("verify new certificate: %w", err)
 	}
-	if next.Identity.ID != p.Identity.ID || next.Identity.Serial != p.Identity.Serial || !SamePublicKey(cert.PublicKey, p.Certificate.Leaf.PublicKey) {
+	if next.Identity.ID != p.Identity.ID || next.Identity.Serial != p.Identity.Serial ||
+		!SamePublicKey(cert.PublicKey, p.Certificate.Leaf.PublicKey) {
 		return nil, errors.New("new certificate is for a different server or key")
 	}
 	return next, nil
@@ -166,7 +167,8 @@ func (c *Credentials) ClientTLS(serverID string, protocols []string) *tls.Config
 			now := c.Bundle()
 			id, err := VerifyServer(state.PeerCertificates[0], now.Trusted...)
 			if err != nil {
-				if slices.ContainsFunc(now.Trusted, func(ca *x509.Certificate) bool { return supersededBy(state.PeerCertificates, ca) > 0 }) {
+				if slices.ContainsFunc(now.Trusted,
+					func(ca *x509.Certificate) bool { return supersededBy(state.PeerCertificates, ca) > 0 }) {
 					c.Superseded.Notify()
 					return ErrSuperseded
 				}

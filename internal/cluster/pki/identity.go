@@ -74,7 +74,10 @@ func IdentityOf(cert *x509.Certificate) (Identity, error) {
 		if u.Scheme != identityScheme || id == "" || !slices.Contains([]Kind{KindServer, KindClient, KindMonitor}, kind) {
 			continue
 		}
-		who := Identity{Kind: kind, ID: id, Serial: SerialOf(cert), Expires: cert.NotAfter, Confined: kind == KindServer && IsConfined(cert)}
+		who := Identity{
+			Kind: kind, ID: id, Serial: SerialOf(cert), Expires: cert.NotAfter,
+			Confined: kind == KindServer && IsConfined(cert),
+		}
 		if joined := u.Query().Get(joinSerialParam); kind == KindServer && joined != "" {
 			who.Serial = joined
 		}

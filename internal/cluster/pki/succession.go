@@ -34,7 +34,12 @@ func (a *CA) CertifySuccession(next *CA, clusterID string, incarnation uint32, n
 		return nil, err
 	}
 	template := caTemplate(serial, clusterID, now)
-	template.URIs = []*url.URL{{Scheme: identityScheme, Host: successionHost, Path: "/" + clusterID + "/" + strconv.FormatUint(uint64(incarnation), 10)}}
+	template.URIs = []*url.URL{
+		{
+			Scheme: identityScheme, Host: successionHost,
+			Path: "/" + clusterID + "/" + strconv.FormatUint(uint64(incarnation), 10),
+		},
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.Cert, next.Key.Public(), a.Key)
 	if err != nil {
 		return nil, fmt.Errorf("sign the new CA with the previous CA: %w", err)

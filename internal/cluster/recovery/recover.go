@@ -141,7 +141,8 @@ func (r *Recovery) read(ctx context.Context) error {
 		r.Skipped = append(r.Skipped, err)
 	}
 	if r.State == nil {
-		return errors.Join(fmt.Errorf("directory %s contains no usable copy of the catalog: try another server, or run `argon cluster restore` with a backup", r.dir), errors.Join(r.Skipped...))
+		return errors.Join(fmt.Errorf("directory %s contains no usable copy of the catalog: try another server, or run `argon cluster restore` with a backup",
+			r.dir), errors.Join(r.Skipped...))
 	}
 	return nil
 }
@@ -223,7 +224,10 @@ func (r *Recovery) serverRecord() (*argonv1.Server, error) {
 	if r.id != nil {
 		s := proto.CloneOf(r.State.Servers.Get(r.id.ServerID))
 		if s == nil {
-			s = &argonv1.Server{Meta: &argonv1.Meta{Id: r.id.ServerID, Name: r.id.ServerName}, Version: r.opts.Version, Roles: record.AllRoles()}
+			s = &argonv1.Server{
+				Meta: &argonv1.Meta{Id: r.id.ServerID, Name: r.id.ServerName}, Version: r.opts.Version,
+				Roles: record.AllRoles(),
+			}
 		}
 		identity.SetAddress(s, r.id.Address, r.id.Ports)
 		return s, r.checkConflicts(s)
@@ -231,7 +235,10 @@ func (r *Recovery) serverRecord() (*argonv1.Server, error) {
 	if !record.ValidAddress(r.opts.Address) {
 		return nil, fmt.Errorf("invalid address %q: use an --address that other servers can reach", r.opts.Address)
 	}
-	s := &argonv1.Server{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: r.opts.ServerName}, Version: r.opts.Version, Roles: record.AllRoles()}
+	s := &argonv1.Server{
+		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: r.opts.ServerName}, Version: r.opts.Version,
+		Roles: record.AllRoles(),
+	}
 	for known := range r.State.Servers.Values() {
 		if known.GetMeta().GetName() == r.opts.ServerName {
 			s = proto.CloneOf(known) // This server replaces the recorded one.
@@ -248,10 +255,12 @@ func (r *Recovery) checkConflicts(s *argonv1.Server) error {
 			continue
 		}
 		if other.GetMeta().GetName() == s.GetMeta().GetName() {
-			return fmt.Errorf("the catalog being recovered has another server named %s, which conflicts with this server's name", s.GetMeta().GetName())
+			return fmt.Errorf("the catalog being recovered has another server named %s, which conflicts with this server's name",
+				s.GetMeta().GetName())
 		}
 		if err := admission.CheckConflicts(s, []*argonv1.Server{other}); err != nil {
-			return fmt.Errorf("the catalog being recovered already has server %s at %s: replace it with --name %s, or specify another --address", other.GetMeta().GetName(), s.GetAddress(), other.GetMeta().GetName())
+			return fmt.Errorf("the catalog being recovered already has server %s at %s: replace it with --name %s, or specify another --address",
+				other.GetMeta().GetName(), s.GetAddress(), other.GetMeta().GetName())
 		}
 	}
 	return nil
@@ -265,7 +274,8 @@ func (r *Recovery) nextIncarnation(staged identity.Dir) (*argonv1.Cluster, *pki.
 		former, err = nil, nil
 	}
 	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, nil, errors.New("this server was never a voter, so its backup lacks the CA key, without which old voters could return and run a second cluster: " + "recover on a former voter or restore a backup, or add --voters-gone if all voters are destroyed")
+		return nil, nil, errors.New("this server was never a voter, so its backup lacks the CA key, without which old voters could return and run a second cluster: " +
+			"recover on a former voter or restore a backup, or add --voters-gone if all voters are destroyed")
 	}
 	if err != nil {
 		return nil, nil, err
@@ -300,9 +310,12 @@ func (r *Recovery) formerCA() (*pki.CA, error) {
 }
 
 // restoreCatalog creates the data of the new catalog etcd.
-func (r *Recovery) restoreCatalog(ctx context.Context, staged identity.Dir, c *argonv1.Cluster, ca *pki.CA, own *argonv1.Server) (err error) {
+func (r *Recovery) restoreCatalog(
+	ctx context.Context, staged identity.Dir, c *argonv1.Cluster, ca *pki.CA, own *argonv1.Server,
+) (err error) {
 	name, peer := own.GetMeta().GetId(), identity.URL(own.GetAddress(), int(own.GetPeerPort()))
-	if err := etcd.RestoreSnapshot(r.raw, staged.CatalogData(), name, peer, fmt.Sprintf("%s-%d-%s", c.GetId(), c.GetIncarnation(), catalog.NewID())); err != nil {
+	if err := etcd.RestoreSnapshot(r.raw, staged.CatalogData(), name, peer,
+		fmt.Sprintf("%s-%d-%s", c.GetId(), c.GetIncarnation(), catalog.NewID())); err != nil {
 		return err
 	}
 	e, err := etcd.StartStandalone(ctx, staged.CatalogData(), name, peer, false)
@@ -345,21 +358,27 @@ func (r *Recovery) restoreCatalog(ctx context.Context, staged identity.Dir, c *a
 	return store.Events.Append(ctx, &argonv1.Event{
 		Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "cluster", SubjectId: c.GetId(), SubjectName: c.GetName(),
 		ServerId: own.GetMeta().GetId(), Reason: "cluster-recovered",
-		Message: fmt.Sprintf("cluster recovered as incarnation %d by server %s from %s", c.GetIncarnation(), own.GetMeta().GetName(), r.Source),
+		Message: fmt.Sprintf("cluster recovered as incarnation %d by server %s from %s",
+			c.GetIncarnation(), own.GetMeta().GetName(), r.Source),
 	})
 }
 
 // Losses describes the data that may be lost, one item per line.
 func (r *Recovery) Losses() []string {
-	lines := []string{"changes made after this copy of the catalog was saved; " + cmp.Or(lastEvent(r.LastEvent), "it contains no event that shows when that was")}
+	lines := []string{
+		"changes made after this copy of the catalog was saved; " +
+			cmp.Or(lastEvent(r.LastEvent), "it contains no event that shows when that was"),
+	}
 	if data, err := r.localAppData(); r.State.Cluster.GetAppEtcd() != nil && (data == "" || err != nil) {
 		lines = append(lines, "app data stored in the cluster: keys, queues and jobs")
 	}
 	if _, err := r.formerCA(); errors.Is(err, catalog.ErrNotFound) {
-		lines = append(lines, "cloud-init data, secret values, and the commands and environment variables of workloads: a non-voting server's "+"backup does not have them. Workloads that had a command or variables are stopped until you set these again")
+		lines = append(lines, "cloud-init data, secret values, and the commands and environment variables of workloads: a non-voting server's "+
+			"backup does not have them. Workloads that had a command or variables are stopped until you set these again")
 	}
 	if slices.ContainsFunc(byName(&r.State.Volumes), func(v *argonv1.Volume) bool { return len(v.GetReplicas()) > 1 }) {
-		lines = append(lines, "writes that a replica missed after this copy of the catalog was saved: it still counts as in sync, and may overwrite newer replicas. "+`Read "Stale replicas after a restore" in docs/how-to/disaster-recovery.md before you start this server`)
+		lines = append(lines, "writes that a replica missed after this copy of the catalog was saved: it still counts as in sync, and may overwrite newer replicas. "+
+			`Read "Stale replicas after a restore" in docs/how-to/disaster-recovery.md before you start this server`)
 	}
 	lines = append(lines, r.restoreLosses()...)
 	ownID := ""

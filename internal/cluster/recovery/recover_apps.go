@@ -46,7 +46,9 @@ func (r *Recovery) restoreAppEtcd(ctx context.Context, staged identity.Dir, c *a
 	if err != nil {
 		return err
 	}
-	c.AppEtcd = &argonv1.AppEtcd{Id: id, Members: []*argonv1.AppEtcdMember{{ServerId: own.GetMeta().GetId(), MemberId: uint64(e.Server.MemberID())}}}
+	c.AppEtcd = &argonv1.AppEtcd{
+		Id: id, Members: []*argonv1.AppEtcdMember{{ServerId: own.GetMeta().GetId(), MemberId: uint64(e.Server.MemberID())}},
+	}
 	_, err = e.Client.AlarmDisarm(ctx, &clientv3.AlarmMember{}) // Clear the alarms of the former members.
 	return errors.Join(err, e.Close())
 }

@@ -13,7 +13,8 @@ import (
 // operator confirms that those servers are powered off.
 func (r *Recovery) unfencedWorkloads(ownID string) (list []*argonv1.Machine) {
 	for _, m := range byName(&r.State.Machines) {
-		if at := m.GetAssignment().GetServerId(); at != "" && at != ownID && (record.Stays(m) || record.Unfenced(r.State.Servers.Get(at), m)) {
+		at := m.GetAssignment().GetServerId()
+		if at != "" && at != ownID && (record.Stays(m) || record.Unfenced(r.State.Servers.Get(at), m)) {
 			list = append(list, m)
 		}
 	}

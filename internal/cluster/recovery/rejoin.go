@@ -41,7 +41,8 @@ func Rejoin(ctx context.Context, dir, address, tokenText, version string, now ti
 		return nil, "", err
 	}
 	if pki.FingerprintOf(creds.Bundle().CA()) == tok.Fingerprint {
-		return nil, "", fmt.Errorf("server %s already belongs to the recovered cluster %s and does not need to rejoin: start it", id.ServerName, id.ClusterName)
+		return nil, "", fmt.Errorf("server %s already belongs to the recovered cluster %s and does not need to rejoin: start it",
+			id.ServerName, id.ClusterName)
 	}
 	res, key, err := requestReadmission(ctx, id, creds, address, tok, version)
 	if err != nil {
@@ -57,7 +58,9 @@ func Rejoin(ctx context.Context, dir, address, tokenText, version string, now ti
 }
 
 // requestReadmission requests admission with the server's existing key.
-func requestReadmission(ctx context.Context, id *identity.Server, creds *pki.Credentials, address string, tok admission.Token, version string) (*argonv1.AdmitResponse, crypto.Signer, error) {
+func requestReadmission(
+	ctx context.Context, id *identity.Server, creds *pki.Credentials, address string, tok admission.Token, version string,
+) (*argonv1.AdmitResponse, crypto.Signer, error) {
 	own := &creds.Bundle().Certificate
 	key, request, err := pki.RequestForCertificate(own)
 	if err != nil {
@@ -74,7 +77,8 @@ func requestReadmission(ctx context.Context, id *identity.Server, creds *pki.Cre
 		return nil, nil, err
 	}
 	if res.GetCluster().GetId() != id.ClusterID || res.GetServer().GetMeta().GetId() != id.ServerID {
-		return nil, nil, fmt.Errorf("%s admitted this server under a different identity: remove it with `argon server rm %s`, and upgrade the server at %s", address, res.GetServer().GetMeta().GetName(), address)
+		return nil, nil, fmt.Errorf("%s admitted this server under a different identity: remove it with `argon server rm %s`, and upgrade the server at %s",
+			address, res.GetServer().GetMeta().GetName(), address)
 	}
 	return res, key, nil
 }

@@ -90,7 +90,8 @@ func (j *job) backUpOnce(ctx context.Context) (string, error) {
 	if b.GetConsistency() == quiesced {
 		consistency = "quiesced"
 	}
-	return fmt.Sprintf("created %s backup %s: read %s, uploaded %s", consistency, b.GetId(), humanize.IBytes(b.GetReadBytes()), humanize.IBytes(b.GetUploadedBytes())), err
+	return fmt.Sprintf("created %s backup %s: read %s, uploaded %s",
+		consistency, b.GetId(), humanize.IBytes(b.GetReadBytes()), humanize.IBytes(b.GetUploadedBytes())), err
 }
 
 // writeBackup snapshots the subject and uploads it. It contacts the target first, so that a guest is
@@ -100,7 +101,8 @@ func (j *job) writeBackup(ctx context.Context) (*argonv1.Backup, error) {
 	b := &argonv1.Backup{
 		Subject: subject, Policy: j.spec.GetPolicy(), Comment: j.spec.GetComment(),
 		SubjectId: j.spec.GetSubjectId(), PolicyId: j.spec.GetPolicyId(),
-		ClusterId: st.Cluster.GetId(), ClusterName: st.Cluster.GetName(), ProjectId: st.ProjectByKey(subject.GetProject()).GetMeta().GetId(),
+		ClusterId: st.Cluster.GetId(), ClusterName: st.Cluster.GetName(),
+		ProjectId: st.ProjectByKey(subject.GetProject()).GetMeta().GetId(),
 	}
 	session, err := j.repo.Begin(ctx, j.spec.GetMeta().GetName())
 	if err != nil {
@@ -112,7 +114,9 @@ func (j *job) writeBackup(ctx context.Context) (*argonv1.Backup, error) {
 		return nil, err
 	}
 	parent, sequence := retention.Predecessor(all, b)
-	w, err := session.NewWriter(ctx, repo.WriteOptions{Scope: b.GetProjectId(), Lock: j.target.GetSpec().GetObjectLock().AsDuration(), Parent: parent.GetId()})
+	w, err := session.NewWriter(ctx, repo.WriteOptions{
+		Scope: b.GetProjectId(), Lock: j.target.GetSpec().GetObjectLock().AsDuration(), Parent: parent.GetId(),
+	})
 	if err != nil {
 		return nil, err
 	}

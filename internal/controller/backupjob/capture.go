@@ -108,7 +108,8 @@ func (j *job) capture(ctx context.Context) (*capture, error) {
 		return nil, err
 	}
 	if c, err = j.findCapture(ctx); err == nil && !c.complete() {
-		err = resource.Errorf(resource.ReasonConflict, "%s changed while its snapshots were taken", record.FormatSubject(j.spec.GetSubject()))
+		err = resource.Errorf(resource.ReasonConflict, "%s changed while its snapshots were taken",
+			record.FormatSubject(j.spec.GetSubject()))
 	}
 	return c, err
 }

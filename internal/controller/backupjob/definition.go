@@ -32,7 +32,8 @@ func (j *job) define(ctx context.Context, c *capture) (d *catalogv1.BackupDefini
 		d, err = j.defineWorkload(ctx, c)
 	}
 	if err != nil {
-		return nil, resource.Errorf(cmp.Or(reasonOf(err), resource.ReasonUnavailable), "read the definition of %s: %w", record.FormatSubject(j.spec.GetSubject()), err)
+		return nil, resource.Errorf(cmp.Or(reasonOf(err), resource.ReasonUnavailable), "read the definition of %s: %w",
+			record.FormatSubject(j.spec.GetSubject()), err)
 	}
 	d.Machines = referencedMachines(c.state, d)
 	return d, nil
@@ -129,7 +130,9 @@ func (j *job) warnOfOmissions(c *capture) {
 // data may depend, such as its image and its secrets.
 func definitionVersion(st *catalog.State, w backupplan.Workload) string {
 	// The specs come from the catalog, so they can be encoded.
-	spec, _ := proto.MarshalOptions{Deterministic: true}.Marshal(&argonv1.AppSpec{Template: w.Spec(), Volumes: w.App.GetSpec().GetVolumes()})
+	spec, _ := proto.MarshalOptions{Deterministic: true}.Marshal(&argonv1.AppSpec{
+		Template: w.Spec(), Volumes: w.App.GetSpec().GetVolumes(),
+	})
 	parts := []string{string(spec)}
 	for _, use := range w.Spec().GetContainer().GetSecrets() {
 		parts = append(parts, fmt.Sprint(secret.Latest(catalog.Named(&st.Secrets, use.GetName()))))
@@ -158,7 +161,8 @@ func (j *job) addSecret(ctx context.Context, d *catalogv1.BackupDefinition, s *a
 // CA, sessions, and the keys of Ceph stores and of backup targets.
 func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.BackupDefinition, error) {
 	d := &catalogv1.BackupDefinition{
-		Settings: st.Cluster.GetSettings(), Projects: permanent(st, &st.Projects), Users: permanent(st, &st.Users), Groups: permanent(st, &st.Groups),
+		Settings: st.Cluster.GetSettings(), Projects: permanent(st, &st.Projects), Users: permanent(st, &st.Users),
+		Groups:    permanent(st, &st.Groups),
 		Notifiers: permanent(st, &st.Notifiers), DevicePools: permanent(st, &st.DevicePools), Policies: permanent(st, &st.BackupPolicies),
 		Networks: permanent(st, &st.Networks), FirewallRules: permanent(st, &st.Firewall),
 		FloatingIps: slices.DeleteFunc(permanent(st, &st.FloatingIPs), (*catalogv1.FloatingIP).GetRemoving),
@@ -177,7 +181,8 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.
 		}
 	}
 	secrets := slices.DeleteFunc(permanent(st, &st.Secrets), func(s *argonv1.Secret) bool {
-		return s.GetMeta().GetProject() == record.InternalProject || cephrecord.StoreWithKey(st.InProjectOf(s), s.GetMeta().GetName()) != nil
+		return s.GetMeta().GetProject() == record.InternalProject ||
+			cephrecord.StoreWithKey(st.InProjectOf(s), s.GetMeta().GetName()) != nil
 	})
 	for _, u := range d.GetUsers() {
 		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, access.TOTPSecretName(u)))

@@ -165,12 +165,16 @@ func (j *job) removeProject(ctx context.Context, st *catalog.State) (first error
 	env := j.Env
 	for m := range st.Machines.InProject() {
 		if m.GetInstanceOf() == nil {
-			note(machines.Service{Env: env}.RemoveMachine(ctx, &argonv1.RemoveMachineRequest{Name: m.GetMeta().GetName(), Force: true, AcceptLoss: true}))
+			note(machines.Service{Env: env}.RemoveMachine(ctx, &argonv1.RemoveMachineRequest{
+				Name: m.GetMeta().GetName(), Force: true, AcceptLoss: true,
+			}))
 		}
 	}
 	for app := range st.Apps.InProject() {
 		if !record.IsShare(app) {
-			note(apps.Service{Env: env}.RemoveApp(ctx, &argonv1.RemoveAppRequest{Name: app.GetMeta().GetName(), Force: true, AcceptLoss: true}))
+			note(apps.Service{Env: env}.RemoveApp(ctx, &argonv1.RemoveAppRequest{
+				Name: app.GetMeta().GetName(), Force: true, AcceptLoss: true,
+			}))
 		}
 	}
 	for app := range st.Apps.InProject() {

@@ -39,13 +39,17 @@ const (
 // snapshotFiles replaces the job's snapshot of a share's subvolume.
 func (j *job) snapshotFiles(ctx context.Context, c *capture) error {
 	j.meter.set("taking snapshots", 0, 0)
-	c.files, c.consistency = "backup-"+strings.ToLower(catalog.NewID()), consistency{crashConsistent, "the share's clients were not quiesced"}
+	c.files, c.consistency = "backup-"+strings.ToLower(catalog.NewID()), consistency{
+		crashConsistent, "the share's clients were not quiesced",
+	}
 	return shares.Service{Env: j.Env}.SnapshotForBackup(ctx, c.Meta.GetName(), c.files, j.id)
 }
 
 func (j *job) shareMount(ctx context.Context, st *catalog.State, name string, readOnly bool) (m share.Mount, err error) {
 	if !record.HasCapability(st.Servers.Get(j.ServerID), record.CapCephFSClient) {
-		return m, resource.Errorf(resource.ReasonUnsuitable, "server %s cannot mount share %s: install ceph-common and ceph-fuse on a server with the vote role", resource.ServerName(st, j.ServerID), name)
+		return m, resource.Errorf(resource.ReasonUnsuitable,
+			"server %s cannot mount share %s: install ceph-common and ceph-fuse on a server with the vote role",
+			resource.ServerName(st, j.ServerID), name)
 	}
 	m = share.Mount{Name: name, ReadOnly: readOnly}
 	if m.Ceph, err = j.cephAccess(ctx, st, m, "argon-backup-"+j.id); err != nil {
@@ -82,9 +86,12 @@ func (p *plan) subvolume(st *catalog.State, app *argonv1.App) (err error) {
 	case saved == nil && p.old.App.GetSubvolume() == nil:
 		return nil
 	case p.old.App != nil:
-		return resource.Errorf(resource.ReasonUnsuitable, "a share in CephFS cannot be restored in place: restore it under another name with --as, or remove share %s first", name)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"a share in CephFS cannot be restored in place: restore it under another name with --as, or remove share %s first", name)
 	case store == nil:
-		return resource.Errorf(resource.ReasonUnsuitable, "share %s was in CephFS, and %q is not a Ceph store here: choose one with --store, or extract the files", name, storeName)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"share %s was in CephFS, and %q is not a Ceph store here: choose one with --store, or extract the files",
+			name, storeName)
 	case store.GetStatus().GetAvailableBytes() < p.files().GetDataBytes():
 		return resource.Errorf(resource.ReasonNoCapacity, "share %s needs %s, but store %s has only %s free", name,
 			humanize.IBytes(p.files().GetDataBytes()), storeName, humanize.IBytes(store.GetStatus().GetAvailableBytes()))
@@ -165,7 +172,9 @@ func (r *restorer) extractFiles(ctx context.Context) error {
 	if err != nil || len(lost) == 0 {
 		return err
 	}
-	names, err := archive.Overlapping(blob.Reader(ctx), func(start, end int64) bool { return volume.Overlaps(lost, volume.Range{Start: start, End: end}) })
+	names, err := archive.Overlapping(blob.Reader(ctx), func(start, end int64) bool {
+		return volume.Overlaps(lost, volume.Range{Start: start, End: end})
+	})
 	for _, name := range names {
 		r.notef("file %q has zeros where the backup is damaged", name)
 	}

@@ -76,7 +76,11 @@ func (j *job) runHook(ctx context.Context, app *argonv1.App, instances map[uint3
 	for number := range instances {
 		hooks.Go(func() error {
 			call := &hookCall{done: ctx.Done(), requests: []*argonv1.ExecInAppRequest{
-				{Start: &argonv1.ExecInAppRequest_Start{Name: app.GetMeta().GetName(), Instance: number, Command: command}}, {InputEnds: true},
+				{
+					Start: &argonv1.ExecInAppRequest_Start{
+						Name: app.GetMeta().GetName(), Instance: number, Command: command,
+					},
+				}, {InputEnds: true},
 			}}
 			switch err := (apps.Service{Env: j.Env}).ExecInApp(ctx, call); {
 			case errors.Is(ctx.Err(), context.DeadlineExceeded):
@@ -84,7 +88,9 @@ func (j *job) runHook(ctx context.Context, app *argonv1.App, instances map[uint3
 			case err != nil:
 				return resource.Errorf(cmp.Or(reasonOf(err), resource.ReasonUnsuitable), "instance %d: %w", number, err)
 			case !call.last.GetEnded() || call.last.GetCode() != 0:
-				return resource.Errorf(resource.ReasonUnsuitable, "instance %d: exit status %d: run the command in the instance to see its output", number, call.last.GetCode())
+				return resource.Errorf(resource.ReasonUnsuitable,
+					"instance %d: exit status %d: run the command in the instance to see its output",
+					number, call.last.GetCode())
 			}
 			return nil
 		})

@@ -64,7 +64,10 @@ type job struct {
 }
 
 func newJob(r Runner, spec *argonv1.BackupJob) *job {
-	return &job{Env: r.Env, freezer: r.Freezer, cephAccess: r.CephAccess, spec: spec, id: spec.GetMeta().GetId(), warnings: slices.Clone(spec.GetWarnings())}
+	return &job{
+		Env: r.Env, freezer: r.Freezer, cephAccess: r.CephAccess, spec: spec, id: spec.GetMeta().GetId(),
+		warnings: slices.Clone(spec.GetWarnings()),
+	}
 }
 
 // run executes the job and records its outcome, unless ctx ends first.
@@ -324,5 +327,6 @@ func (m *meter) read(now time.Time) (*argonv1.Progress, *durationpb.Duration) {
 	if m.done <= 0 || m.done >= m.total {
 		return progress, nil
 	}
-	return progress, durationpb.New(time.Duration(float64(now.Sub(m.started)) * float64(m.total-m.done) / float64(m.done)).Round(time.Second))
+	return progress, durationpb.New(time.Duration(float64(now.Sub(m.started)) * float64(m.total-m.done) / float64(m.done)).
+		Round(time.Second))
 }

@@ -119,7 +119,8 @@ func (j *job) prune(ctx context.Context) (string, error) {
 		j.warnf("kept %s of unused chunks, because the repository's inventory is new: "+
 			"if all backups are listed, prune again to free them now", humanize.IBytes(uint64(result.DeferredBytes)))
 	} else if result.DeferredBytes > 0 {
-		j.warnf("a later prune will free up to %s, because a backup or a restore is running or was interrupted recently", humanize.IBytes(uint64(result.DeferredBytes)))
+		j.warnf("a later prune will free up to %s, because a backup or a restore is running or was interrupted recently",
+			humanize.IBytes(uint64(result.DeferredBytes)))
 	}
 	return fmt.Sprintf("removed %s and freed %s; the target holds %s", count, freed, humanize.IBytes(uint64(result.StoredBytes))),
 		j.updateTarget(ctx, func(t *argonv1.BackupTarget) {

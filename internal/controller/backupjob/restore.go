@@ -152,7 +152,8 @@ func summarize(j *argonv1.BackupJob, now time.Time) (string, error) {
 	case len(failed) > 0:
 		return "", fmt.Errorf("%d of %s failed: %s", len(failed), count, strings.Join(failed, ", "))
 	case j.GetType() == record.JobRestore:
-		return fmt.Sprintf("restored %s from backup %s; the data is %v old", record.FormatSubject(j.GetSubject()), j.GetEntries()[0].GetBackupId(), age), nil
+		return fmt.Sprintf("restored %s from backup %s; the data is %v old",
+			record.FormatSubject(j.GetSubject()), j.GetEntries()[0].GetBackupId(), age), nil
 	case j.GetType() == record.JobDrill:
 		return fmt.Sprintf("restored, checked and removed %s; the oldest data was %v old", count, age), nil
 	}
@@ -290,7 +291,9 @@ func (r *restorer) replaced(st *catalog.State) (backupplan.Workload, error) {
 func (r *restorer) dryRun(ctx context.Context) error {
 	st, err := r.CurrentState(ctx)
 	if err == nil {
-		_, err = r.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error { return (&plan{restorer: r, txn: txn}).build(ctx, st) })
+		_, err = r.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
+			return (&plan{restorer: r, txn: txn}).build(ctx, st)
+		})
 	}
 	return err
 }

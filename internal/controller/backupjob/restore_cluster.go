@@ -204,7 +204,8 @@ func (r *restorer) restoreSecret(ctx context.Context, st *catalog.State, saved *
 	}
 	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		s := &argonv1.Secret{Meta: st.NewMeta(name), Registry: saved.GetRegistry()}
-		err := cmp.Or(resource.SetLabels(catalog.KindSecret, s.GetMeta(), saved.GetMeta().GetLabels(), nil), r.Secrets.Add(ctx, st.Cluster.GetSecretKeyId(), s, saved.GetValue(), r.Now()))
+		err := cmp.Or(resource.SetLabels(catalog.KindSecret, s.GetMeta(), saved.GetMeta().GetLabels(), nil),
+			r.Secrets.Add(ctx, st.Cluster.GetSecretKeyId(), s, saved.GetValue(), r.Now()))
 		txn.SealedBy(ctx, st.Cluster.GetSecretKeyId()).Create(s)
 		return err
 	})
@@ -265,7 +266,8 @@ func (r *restorer) restoreSettings(ctx context.Context) error {
 		ReplicaGrace: s.GetReplicaGrace(), VoterGrace: s.GetVoterGrace(), ScrubInterval: s.GetScrubInterval(), ScrubOff: s.GetScrubOff(),
 		CpuOvercommit: s.GetCpuOvercommit(), MemoryOvercommitPercent: s.GetMemoryOvercommitPercent(),
 		MaxUnpackedImageBytes: s.GetMaxUnpackedImageBytes(), ImportAllow: s.GetImportAllow(),
-		Balance: s.GetBalance(), BalanceHours: s.GetBalanceHours(), BalanceBytesPerSecond: s.GetBalanceBytesPerSecond(), BalanceLinkMoves: s.GetBalanceLinkMoves(),
+		Balance: s.GetBalance(), BalanceHours: s.GetBalanceHours(), BalanceBytesPerSecond: s.GetBalanceBytesPerSecond(),
+		BalanceLinkMoves: s.GetBalanceLinkMoves(),
 	}})
 	if err != nil && !isTransient(err) {
 		r.notef("the settings were not restored: %v", err)

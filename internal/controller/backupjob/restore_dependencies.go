@@ -47,7 +47,9 @@ func (r *restorer) createDependencies(ctx context.Context) error {
 }
 
 // eachWithState calls create for each record, with a state that shows the results of the earlier calls.
-func eachWithState[R any](ctx context.Context, env *resource.Env, records []R, create func(context.Context, *catalog.State, R) error) error {
+func eachWithState[R any](
+	ctx context.Context, env *resource.Env, records []R, create func(context.Context, *catalog.State, R) error,
+) error {
 	for _, saved := range records {
 		st, err := env.CurrentState(ctx)
 		if err == nil {
@@ -144,17 +146,21 @@ func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *ar
 	}
 	use(id, name)
 	blob, err := r.repo.OpenBlob(ctx, r.blob(saved.GetMeta().GetName(), record.ItemImage))
-	if err := cmp.Or(r.targetError(err), resource.CheckName(catalog.KindImage, name), resource.CheckStorageQuota(st, saved.GetSizeBytes())); err != nil {
+	if err := cmp.Or(r.targetError(err), resource.CheckName(catalog.KindImage, name),
+		resource.CheckStorageQuota(st, saved.GetSizeBytes())); err != nil {
 		return err
 	}
 	staged, err := r.Images.Import(ctx, id, image.Request{
-		Data: blob.Reader(ctx), Size: blob.Size(), Format: image.Format(saved.GetSourceFormat()), Name: name, Architectures: saved.GetArchitectures(),
+		Data: blob.Reader(ctx), Size: blob.Size(), Format: image.Format(saved.GetSourceFormat()), Name: name,
+		Architectures: saved.GetArchitectures(),
 	}, func(image.Progress) {})
 	if err != nil {
 		return fmt.Errorf("restore image %s: %w", name, err)
 	}
 	staged.App.Tags = nil // An old image must not take the tags of a newer one.
-	return images.RecordImage(ctx, r.Env, id, &argonv1.ImportImageRequest_Header{Name: name, Source: "backup " + r.backup.GetId(), Automatic: saved.GetAutomatic()}, staged)
+	return images.RecordImage(ctx, r.Env, id, &argonv1.ImportImageRequest_Header{
+		Name: name, Source: "backup " + r.backup.GetId(), Automatic: saved.GetAutomatic(),
+	}, staged)
 }
 
 // createSecret makes a secret's saved value available. If the secret has changed since, the value gets

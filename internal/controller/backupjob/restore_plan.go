@@ -204,14 +204,18 @@ func (p *plan) volume(st *catalog.State, saved, old *argonv1.Volume) error {
 func (p *plan) replaceVolume(st *catalog.State, old, v *argonv1.Volume) error {
 	name, user := old.GetMeta().GetName(), volumes.MachineUsing(st, old)
 	switch {
-	case user != nil && old.GetMedium() != v.GetMedium() && p.to.GetKind() == catalog.KindVolume, old.GetCheckpointId() != "", old.GetBackupJobId() != "":
+	case user != nil && old.GetMedium() != v.GetMedium() && p.to.GetKind() == catalog.KindVolume,
+		old.GetCheckpointId() != "", old.GetBackupJobId() != "":
 		return resource.Errorf(resource.ReasonUnsuitable, "volume %s is another kind of device than the volume in the backup", name)
 	case record.IsContainer(user) && !record.Trusted(v):
-		return resource.Errorf(resource.ReasonUnsuitable, "volume %s is mounted by an app, but the volume in the backup is not trusted", name)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"volume %s is mounted by an app, but the volume in the backup is not trusted", name)
 	case record.Active(user) && p.to.GetKind() != catalog.KindVolume:
 		return resource.Errorf(resource.ReasonBusy, "%s is still stopping", volumes.DescribeOwner(user))
 	}
-	if err := cmp.Or(volumes.CheckIdle(st, old, "cannot replace"), resource.CheckUnprotected(catalog.KindVolume, old.GetMeta())); err != nil {
+	err := cmp.Or(volumes.CheckIdle(st, old, "cannot replace"),
+		resource.CheckUnprotected(catalog.KindVolume, old.GetMeta()))
+	if err != nil {
 		return err
 	}
 	if id := user.GetMeta().GetId(); user != nil {
@@ -232,7 +236,8 @@ func (p *plan) replaceVolume(st *catalog.State, old, v *argonv1.Volume) error {
 		tenancy.MarkMessages(old)
 	}
 	p.txn.SwapVolumeNames(old, v)
-	p.notef("the previous content of volume %s is kept in volume %s: remove it once you have checked the restore", name, old.GetMeta().GetName())
+	p.notef("the previous content of volume %s is kept in volume %s: remove it once you have checked the restore",
+		name, old.GetMeta().GetName())
 	return nil
 }
 
@@ -246,7 +251,9 @@ func (p *plan) meta(saved *argonv1.Meta) (*argonv1.Meta, error) {
 
 func (p *plan) machine(ctx context.Context, st *catalog.State) (err error) {
 	saved := p.definition.GetMachine()
-	m := cmp.Or(proto.CloneOf(p.old.Machine), &argonv1.Machine{Kind: record.KindVM, Assignment: &argonv1.Assignment{}, Status: &argonv1.MachineStatus{}})
+	m := cmp.Or(proto.CloneOf(p.old.Machine), &argonv1.Machine{
+		Kind: record.KindVM, Assignment: &argonv1.Assignment{}, Status: &argonv1.MachineStatus{},
+	})
 	if m.Meta, err = p.meta(saved.GetMeta()); err != nil {
 		return err
 	}
@@ -271,7 +278,8 @@ func (p *plan) machine(ctx context.Context, st *catalog.State) (err error) {
 	m.MachineVersion, m.RequiredGrants = saved.GetMachineVersion(), saved.GetRequiredGrants()
 	m.Run = &argonv1.MachineRun{Desired: desiredStopped, GenerationId: catalog.NewGeneration()}
 	m.Status.State, m.Status.Since = argonv1.MachineState_MACHINE_STATE_STOPPED, timestamppb.New(p.Now())
-	if (record.ToRun(saved) || p.options.GetLive() && p.spec.GetType() == record.JobRestore) && !p.options.GetStopped() && !m.GetSpec().GetTemplate() {
+	if (record.ToRun(saved) || p.options.GetLive() && p.spec.GetType() == record.JobRestore) &&
+		!p.options.GetStopped() && !m.GetSpec().GetTemplate() {
 		m.Run.Desired, m.Status.State = desiredRunning, argonv1.MachineState_MACHINE_STATE_PENDING
 	}
 	if p.definition.GetCheckpoint() == nil {
@@ -304,7 +312,8 @@ func (p *plan) machineWithMemory(st *catalog.State, m *argonv1.Machine) error {
 	c := &argonv1.Checkpoint{
 		Meta:  &argonv1.Meta{Id: p.checkpointID, Name: "restored-" + strings.ToLower(p.checkpointID), Project: p.to.GetProject()},
 		State: argonv1.CheckpointState_CHECKPOINT_STATE_READY, Purpose: argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND,
-		MachineId: p.workloadID, MemoryVolumeId: p.volumeIDs[saved.GetMemoryVolumeId()], OriginalId: record.OriginalID(saved), Machine: proto.CloneOf(m),
+		MachineId: p.workloadID, MemoryVolumeId: p.volumeIDs[saved.GetMemoryVolumeId()],
+		OriginalId: record.OriginalID(saved), Machine: proto.CloneOf(m),
 		Platform: saved.GetPlatform(), Taken: saved.GetTaken(), MemoryBytes: saved.GetMemoryBytes(), StoredBytes: saved.GetStoredBytes(),
 	}
 	c.Machine.Status, c.Machine.Run.Resume = nil, nil
@@ -459,7 +468,8 @@ func (p *plan) adaptSpec(st *catalog.State, s *argonv1.MachineSpec) {
 	s.Ports = slices.DeleteFunc(s.Ports, func(port *argonv1.PublishedPort) bool {
 		err := machines.CheckPortsFree(st, p.to.GetName(), []*argonv1.PublishedPort{port})
 		if err != nil {
-			p.notef("port %s is not published, because it is in use or its address does not exist", record.FormatPort(port.GetClusterPort(), port.GetUdp()))
+			p.notef("port %s is not published, because it is in use or its address does not exist",
+				record.FormatPort(port.GetClusterPort(), port.GetUdp()))
 		}
 		return err != nil
 	})
@@ -494,7 +504,9 @@ func (p *plan) dropMissing(st *catalog.State, s *argonv1.MachineSpec) {
 		reachable := slices.ContainsFunc(s.GetNetworks(), func(nic *argonv1.NetworkInterface) bool { return nic.GetNetworkId() == network })
 		return missing(network != "" && reachable, "share", use.GetName())
 	})
-	s.DevicePools = slices.DeleteFunc(s.DevicePools, func(name string) bool { return missing(placement.DevicePool(st, name) != nil, "device pool", name) })
+	s.DevicePools = slices.DeleteFunc(s.DevicePools, func(name string) bool {
+		return missing(placement.DevicePool(st, name) != nil, "device pool", name)
+	})
 }
 
 // chooseAddresses clears the addresses that the NICs cannot or should not keep, and reports whether they
@@ -509,7 +521,9 @@ func (p *plan) chooseAddresses(st *catalog.State, owner *argonv1.Meta, nics []*a
 			nic.Mac, nic.Addresses = "", nil
 		}
 		nic.Addresses = slices.DeleteFunc(nic.Addresses, func(address string) bool {
-			probe := &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: nic.GetNetworkId(), Addresses: []string{address}}}}
+			probe := &argonv1.MachineSpec{
+				Networks: []*argonv1.NetworkInterface{{NetworkId: nic.GetNetworkId(), Addresses: []string{address}}},
+			}
 			err := networks.JoinNetworks(st, &argonv1.Machine{Meta: owner, Spec: probe})
 			// Every cluster generates its own IPv6 prefixes, so such an address is never required.
 			generated := reasonOf(err) == resource.ReasonInvalid && strings.HasPrefix(address, "fd")

@@ -66,7 +66,8 @@ func (r *restorer) staged(st *catalog.State, saved *argonv1.Volume) (*argonv1.Vo
 // checkNoLoss returns an error if a volume lacks data although the user has not accepted that.
 func (r *restorer) checkNoLoss(v *argonv1.Volume) error {
 	if len(v.GetLostRanges()) > 0 && !r.options.GetAllowDamage() {
-		return fmt.Errorf("volume %s may be incomplete: its backup is damaged, or a recovery of the catalog interrupted its restore", v.GetMeta().GetName())
+		return fmt.Errorf("volume %s may be incomplete: its backup is damaged, or a recovery of the catalog interrupted its restore",
+			v.GetMeta().GetName())
 	}
 	return nil
 }
@@ -96,7 +97,10 @@ func (r *restorer) stage(ctx context.Context) error {
 
 func (r *restorer) planVolume(st *catalog.State, txn *catalog.Txn, saved *argonv1.Volume) error {
 	blob := r.blobOf(saved)
-	want := volumes.CreateOptions{Name: r.stagedName(saved), Size: cmp.Or(blob.GetSizeBytes(), saved.GetSizeBytes()), BackupJob: r.id, Untrusted: true}
+	want := volumes.CreateOptions{
+		Name: r.stagedName(saved), Size: cmp.Or(blob.GetSizeBytes(), saved.GetSizeBytes()), BackupJob: r.id,
+		Untrusted: true,
+	}
 	old, err := r.replaced(st)
 	if err != nil {
 		return err
@@ -107,9 +111,12 @@ func (r *restorer) planVolume(st *catalog.State, txn *catalog.Txn, saved *argonv
 	}
 	want.Storage, want.Replicas = r.storageFor(st, settings)
 	if blob.GetDataBytes() > 0 {
-		want.Restore = &argonv1.VolumeRestore{Target: r.spec.GetTarget(), BackupId: r.backup.GetId(), Blob: blob, AllowDamage: r.options.GetAllowDamage()}
+		want.Restore = &argonv1.VolumeRestore{
+			Target: r.spec.GetTarget(), BackupId: r.backup.GetId(), Blob: blob, AllowDamage: r.options.GetAllowDamage(),
+		}
 	}
-	if store := catalog.Named(&st.Stores, want.Storage.GetStore()); store != nil && store.GetStatus().GetAvailableBytes() < blob.GetDataBytes() {
+	store := catalog.Named(&st.Stores, want.Storage.GetStore())
+	if store != nil && store.GetStatus().GetAvailableBytes() < blob.GetDataBytes() {
 		return resource.Errorf(resource.ReasonNoCapacity, "volume %s needs %s, but store %s has only %s free", saved.GetMeta().GetName(),
 			humanize.IBytes(blob.GetDataBytes()), want.Storage.GetStore(), humanize.IBytes(store.GetStatus().GetAvailableBytes()))
 	}
@@ -121,7 +128,8 @@ func (r *restorer) planVolume(st *catalog.State, txn *catalog.Txn, saved *argonv
 func (r *restorer) storageFor(st *catalog.State, saved *argonv1.Volume) (_ *argonv1.Storage, replicas uint32) {
 	name, store := saved.GetMeta().GetName(), cmp.Or(r.options.GetStore(), driver.StoreName(saved))
 	_, external := driver.Engine(store)
-	if external != "" && catalog.Named(&st.Stores, external) == nil || store != driver.MirrorName && r.to.GetKind() == backupplan.KindShare {
+	if external != "" && catalog.Named(&st.Stores, external) == nil ||
+		store != driver.MirrorName && r.to.GetKind() == backupplan.KindShare {
 		r.notef("volume %s cannot be in store %s, and is restored to the mirror", name, store)
 		store = driver.MirrorName
 	}
@@ -153,9 +161,12 @@ func (r *restorer) awaitStaged(ctx context.Context) error {
 			}
 			if v.GetRestore().GetDamaged() {
 				r.requestVerification(ctx)
-				return false, resource.Errorf(resource.ReasonDamaged, "volume %s: %s: use another backup, or restore the rest with --allow-damage", saved.GetMeta().GetName(), v.GetRestore().GetProblem())
+				return false, resource.Errorf(resource.ReasonDamaged,
+					"volume %s: %s: use another backup, or restore the rest with --allow-damage",
+					saved.GetMeta().GetName(), v.GetRestore().GetProblem())
 			}
-			if pending += bytesToCopy(v); !volumes.ReplicasSettled(st, v) || v.GetRestore() != nil && (!live || saved.GetCheckpointId() != "") {
+			pending += bytesToCopy(v)
+			if !volumes.ReplicasSettled(st, v) || v.GetRestore() != nil && (!live || saved.GetCheckpointId() != "") {
 				waiting = append(waiting, v)
 			}
 		}
@@ -182,7 +193,8 @@ func (r *restorer) awaitLive(ctx context.Context) error {
 		for _, v := range w.Volumes {
 			if v.GetRestore().GetDamaged() {
 				r.requestVerification(ctx)
-				return false, resource.Errorf(resource.ReasonDamaged, "volume %s: %s; the guest waits for this data until you repair the target or set --allow-damage on the volume",
+				return false, resource.Errorf(resource.ReasonDamaged,
+					"volume %s: %s; the guest waits for this data until you repair the target or set --allow-damage on the volume",
 					record.QualifiedName(v), v.GetRestore().GetProblem())
 			}
 			pending += bytesToCopy(v)
@@ -252,7 +264,8 @@ func (r *restorer) requestVerification(ctx context.Context) {
 		return
 	}
 	verify := &argonv1.BackupJob{Type: record.JobVerify, Target: r.spec.GetTarget(), Entries: []*argonv1.BackupJobEntry{r.entry()}}
-	if _, err := backups.StartJobs(ctx, r.Env, r.View.State(), []*argonv1.BackupJob{verify}, "job "+r.spec.GetMeta().GetName()); err != nil {
+	_, err := backups.StartJobs(ctx, r.Env, r.View.State(), []*argonv1.BackupJob{verify}, "job "+r.spec.GetMeta().GetName())
+	if err != nil {
 		r.notef("start a verification: %v", err)
 	}
 }

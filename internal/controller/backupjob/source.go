@@ -26,7 +26,9 @@ const replicaTimeout = time.Minute
 
 // openSnapshot returns the source for a snapshot. previous is the volume's item in the parent backup,
 // or nil. Unless there is an error, the caller must call release.
-func (u uploader) openSnapshot(ctx context.Context, s snapshot, previous *argonv1.BackupItem) (source repo.Source, release func(), err error) {
+func (u uploader) openSnapshot(
+	ctx context.Context, s snapshot, previous *argonv1.BackupItem,
+) (source repo.Source, release func(), err error) {
 	open := u.openReplicas
 	if record.External(s.volume) {
 		open = u.openExternal
@@ -65,7 +67,10 @@ func (j *job) openExternal(ctx context.Context, s snapshot, previous *argonv1.Ba
 	if err != nil {
 		return repo.Source{}, nil, err
 	}
-	source := repo.Source{Size: int64(s.GetSizeBytes()), Read: func(_ context.Context, p []byte, off int64) error { return view.ReadAt(p, off) }}
+	source := repo.Source{
+		Size: int64(s.GetSizeBytes()),
+		Read: func(_ context.Context, p []byte, off int64) error { return view.ReadAt(p, off) },
+	}
 	chunks := repo.NewBitmap(source.Size)
 	for _, r := range view.Written() { // Comparing the data instead would bypass the bandwidth limit.
 		for off := r.Start - r.Start%repo.ChunkSize; off < min(r.End, source.Size); off += repo.ChunkSize {
@@ -153,7 +158,10 @@ func (r *replicaReader) readReplica(ctx context.Context, replica *argonv1.Replic
 }
 
 // fetch fills p with the response of a replica's server.
-func (r *replicaReader) fetch(ctx context.Context, replica *argonv1.Replica, p []byte, call func(context.Context, resource.BackupPeer) ([]byte, error)) (err error) {
+func (r *replicaReader) fetch(
+	ctx context.Context, replica *argonv1.Replica, p []byte,
+	call func(context.Context, resource.BackupPeer) ([]byte, error),
+) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, replicaTimeout)
 	defer cancel()
 	var there resource.BackupPeer = backups.Data{Env: r.Env}
@@ -203,7 +211,8 @@ func (r *replicaReader) mapReplica(ctx context.Context, replica *argonv1.Replica
 		part := repo.NewBitmap(window.Len())
 		err := r.fetch(ctx, replica, part, func(ctx context.Context, there resource.BackupPeer) ([]byte, error) {
 			res, err := there.MapSnapshot(ctx, &argonv1.MapSnapshotRequest{
-				VolumeId: r.volumeID, ReplicaId: replica.GetId(), SnapshotId: r.snapshotID, Offset: uint64(window.Start), Length: uint64(window.Len()), Since: since,
+				VolumeId: r.volumeID, ReplicaId: replica.GetId(), SnapshotId: r.snapshotID,
+				Offset: uint64(window.Start), Length: uint64(window.Len()), Since: since,
 			})
 			return res.GetBitmap(), err
 		})

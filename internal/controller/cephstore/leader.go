@@ -82,7 +82,8 @@ func (l Leader) Run(ctx context.Context) error {
 
 func (l Leader) emit(s *argonv1.Store, severity argonv1.Severity, reason, message string) {
 	l.Emit(&argonv1.Event{
-		Severity: severity, Kind: catalog.KindStore, SubjectId: s.GetMeta().GetId(), SubjectName: s.GetMeta().GetName(), Reason: reason, Message: message,
+		Severity: severity, Kind: catalog.KindStore, SubjectId: s.GetMeta().GetId(), SubjectName: s.GetMeta().GetName(),
+		Reason: reason, Message: message,
 	})
 }
 
@@ -184,7 +185,8 @@ func (m *manager) observe(ctx context.Context, c *cephcli.Client, s *argonv1.Sto
 		if err := errors.Join(err, probe.Usage(bounded, c, next), probe.Scrubs(bounded, c, next)); err != nil {
 			m.Log.Warn("failed to read the details of Ceph store", "store", s.GetMeta().GetName(), "err", err)
 		}
-		next.UsedBytes, next.AvailableBytes = damp(old.GetUsedBytes(), next.GetUsedBytes()), damp(old.GetAvailableBytes(), next.GetAvailableBytes())
+		next.UsedBytes, next.AvailableBytes = damp(old.GetUsedBytes(), next.GetUsedBytes()),
+			damp(old.GetAvailableBytes(), next.GetAvailableBytes())
 	}
 	if _, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) { s.Status = next }); err != nil {
 		return err
@@ -210,6 +212,7 @@ func (m *manager) announce(s *argonv1.Store, old, next *argonv1.StoreStatus) {
 		m.emit(s, argonv1.Severity_SEVERITY_WARNING, "store-"+health, "is "+health+": "+next.GetDetail())
 	}
 	if next.GetFull() && !old.GetFull() {
-		m.emit(s, argonv1.Severity_SEVERITY_WARNING, "store-full", "is full: writes to volumes wait for free space, and writes to shares can fail")
+		m.emit(s, argonv1.Severity_SEVERITY_WARNING, "store-full",
+			"is full: writes to volumes wait for free space, and writes to shares can fail")
 	}
 }

@@ -37,7 +37,10 @@ func (m *manager) reconcile(ctx context.Context, admin deploy.Admin) error {
 	if err != nil {
 		return err
 	}
-	if s, err = cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) { recordDisks(m.View.State(), s.GetDeployment(), tree) }); err != nil {
+	s, err = cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) {
+		recordDisks(m.View.State(), s.GetDeployment(), tree)
+	})
+	if err != nil {
 		return err
 	}
 	st := m.View.State()

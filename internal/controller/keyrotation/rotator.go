@@ -103,7 +103,8 @@ func (m Rotator) forgetSecretKey(ctx context.Context, former string) error {
 	for _, s := range all {
 		for _, v := range s.GetValues() {
 			if v.GetKeyId() == former {
-				return fmt.Errorf("cannot retire the old encryption key: secret %s is still encrypted with the former key", s.GetMeta().GetName())
+				return fmt.Errorf("cannot retire the old encryption key: secret %s is still encrypted with the former key",
+					s.GetMeta().GetName())
 			}
 		}
 	}

@@ -63,7 +63,8 @@ func (c Candidate) potentialVoter(st *catalog.State) bool {
 	role := own.GetVoterRole()
 	// A server that cannot find its own record needs the whole catalog to learn why the record is
 	// missing.
-	return own == nil || st.Servers.Len() <= small || role == argonv1.VoterRole_VOTER_ROLE_VOTER || role == argonv1.VoterRole_VOTER_ROLE_LEARNER
+	return own == nil || st.Servers.Len() <= small || role == argonv1.VoterRole_VOTER_ROLE_VOTER ||
+		role == argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
 // mayLead reports whether this server is eligible in the leader election.

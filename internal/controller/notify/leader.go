@@ -76,7 +76,9 @@ func (l Leader) pass(ctx context.Context, deliveries map[string]*delivery) {
 	maps.DeleteFunc(deliveries, func(id string, _ *delivery) bool { return !st.Notifiers.Has(id) })
 	var wg sync.WaitGroup
 	for id, n := range st.Notifiers.All() {
-		d := cmp.Or(deliveries[id], &delivery{tracker: tracker{open: n.GetOpenIncidents()}, lastSent: n.GetLastSent(), problem: n.GetProblem()})
+		d := cmp.Or(deliveries[id], &delivery{
+			tracker: tracker{open: n.GetOpenIncidents()}, lastSent: n.GetLastSent(), problem: n.GetProblem(),
+		})
 		deliveries[id] = d
 		wg.Go(func() {
 			if l.deliver(ctx, st, n, d, current); d.unsaved {

@@ -36,7 +36,8 @@ var validToken = regexp.MustCompile(`^[A-Za-z0-9_-]{1,256}$`)
 // The server that has the console IP answers there. Without a console IP, every voter answers.
 func ChallengeAddress(st *catalog.State, serverID string) string {
 	set, s := st.Cluster.GetSettings(), st.Servers.Get(serverID)
-	if consoleip.ChallengePort(set) == 0 || !consoleip.IsVoter(s) || set.GetConsoleIp() != "" && st.Cluster.GetConsole().GetServerId() != serverID {
+	if consoleip.ChallengePort(set) == 0 || !consoleip.IsVoter(s) ||
+		set.GetConsoleIp() != "" && st.Cluster.GetConsole().GetServerId() != serverID {
 		return ""
 	}
 	return net.JoinHostPort(cmp.Or(set.GetConsoleIp(), s.GetAddress()), strconv.Itoa(int(consoleip.ChallengePort(set))))

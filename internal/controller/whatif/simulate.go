@@ -81,16 +81,23 @@ func modelServer(st *catalog.State, name string) (*argonv1.Server, error) {
 
 func response(before, after Outcome, copied uint64) *argonv1.SimulateResponse {
 	res := &argonv1.SimulateResponse{
-		Before: summary(before), After: summary(after), CopiedBytes: copied, Moves: uint32(len(after.Moves)), BalancedScore: after.BalancedScore,
+		Before: summary(before), After: summary(after), CopiedBytes: copied, Moves: uint32(len(after.Moves)),
+		BalancedScore: after.BalancedScore,
 	}
 	for _, m := range after.Waiting {
-		res.Waiting = append(res.Waiting, &argonv1.SimulateResponse_Problem{Name: record.QualifiedName(m), Reason: m.GetStatus().GetReason()})
+		res.Waiting = append(res.Waiting, &argonv1.SimulateResponse_Problem{
+			Name: record.QualifiedName(m), Reason: m.GetStatus().GetReason(),
+		})
 	}
 	for _, v := range after.Unavailable {
-		res.Volumes = append(res.Volumes, &argonv1.SimulateResponse_Problem{Name: record.QualifiedName(v), Reason: "all its replicas are lost"})
+		res.Volumes = append(res.Volumes, &argonv1.SimulateResponse_Problem{
+			Name: record.QualifiedName(v), Reason: "all its replicas are lost",
+		})
 	}
 	for _, v := range after.Degraded {
-		res.Volumes = append(res.Volumes, &argonv1.SimulateResponse_Problem{Name: record.QualifiedName(v), Reason: "it has fewer replicas than desired"})
+		res.Volumes = append(res.Volumes, &argonv1.SimulateResponse_Problem{
+			Name: record.QualifiedName(v), Reason: "it has fewer replicas than desired",
+		})
 	}
 	for _, m := range after.Moves {
 		res.MovedBytes += m.Bytes

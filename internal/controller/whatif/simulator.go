@@ -41,7 +41,8 @@ func (s Simulator) Simulate(ctx context.Context, req *argonv1.SimulateRequest) (
 	case errors.As(err, &unknown):
 		return nil, resource.NewError(&argonv1.ErrorDetail{Reason: resource.ReasonNotFound, Kind: "server", Name: unknown.Name}, err)
 	case errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil:
-		return nil, resource.Errorf(resource.ReasonTimeout, "simulation timed out after %v; a backup file can be simulated without this limit", simulationTimeout)
+		return nil, resource.Errorf(resource.ReasonTimeout,
+			"simulation timed out after %v; a backup file can be simulated without this limit", simulationTimeout)
 	}
 	return res, err
 }

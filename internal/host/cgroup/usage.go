@@ -34,7 +34,8 @@ func ReadUsage(pids map[string]int) (map[string]Usage, error) {
 		own := ownGroups(parsed, parseSelf(string(self)))
 		if stat, err := os.ReadFile(filepath.Join(own.v2, "cpu.stat")); own.v2 != "" && err == nil {
 			if d, ok := parseUsage(string(stat)); ok {
-				held, _ := os.ReadFile(filepath.Join(cmp.Or(own.v1[memory], own.v2), "memory.stat")) // Missing without the memory controller.
+				// Missing without the memory controller.
+				held, _ := os.ReadFile(filepath.Join(cmp.Or(own.v1[memory], own.v2), "memory.stat"))
 				used[id] = Usage{CPU: d, MemoryBytes: parseMemory(string(held))}
 			}
 		}

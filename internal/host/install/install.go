@@ -75,7 +75,9 @@ var (
 		{"/usr/lib/*/qemu/block-rbd.so", "qemu-block-extra"},
 		{"/usr/lib/*/ganesha/libfsalceph.so", "nfs-ganesha-ceph"},
 	}
-	cephServerDependencies = []Dependency{{"ceph-mon", "ceph-mon"}, {"ceph-mgr", "ceph-mgr"}, {"ceph-osd", "ceph-osd"}, {"ceph-mds", "ceph-mds"}}
+	cephServerDependencies = []Dependency{
+		{"ceph-mon", "ceph-mon"}, {"ceph-mgr", "ceph-mgr"}, {"ceph-osd", "ceph-osd"}, {"ceph-mds", "ceph-mds"},
+	}
 )
 
 // ganeshaPackage is NFS-Ganesha's VFS backend, which depends on NFS-Ganesha.

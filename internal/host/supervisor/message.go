@@ -141,7 +141,8 @@ func parseRequest(line []byte) (request, error) {
 		return r, errors.New("start request does not specify a process")
 	}
 	switch r.Op {
-	case opReady, opDeadline, opStart, opKill, opList, opLimit, opAbout, opKeep, opDrop, opLower, opStatus, opExits, opPermit, opResume, opGuests, opServices:
+	case opReady, opDeadline, opStart, opKill, opList, opLimit, opAbout, opKeep, opDrop, opLower, opStatus, opExits,
+		opPermit, opResume, opGuests, opServices:
 		return r, nil
 	}
 	return r, fmt.Errorf("unknown operation %q", r.Op)

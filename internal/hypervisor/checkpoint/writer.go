@@ -51,7 +51,8 @@ func NewWriter(w io.Writer, id string) (*Writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	encoder, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(compressors), zstd.WithEncoderCRC(false))
+	encoder, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithEncoderConcurrency(compressors), zstd.WithEncoderCRC(false))
 	if err != nil {
 		return nil, fmt.Errorf("create memory compressor: %w", err)
 	}

@@ -72,7 +72,8 @@ var boards = []Board{
 		Architecture: record.ARM64, Capability: argonv1.Capability_CAPABILITY_QEMU_AARCH64,
 		Emulator: "qemu-system-aarch64", Packages: []string{"qemu-system-arm", "qemu-efi-aarch64"},
 		Machine: "virt", Options: "gic-version=3", KVMOptions: "gic-version=max", CPU: "neoverse-n1",
-		Firmware: "UEFI", FirmwareFile: "/usr/share/AAVMF/AAVMF_CODE.fd", VariablesFile: "/usr/share/AAVMF/AAVMF_VARS.fd", VariablesBytes: 64 << 20,
+		Firmware: "UEFI", FirmwareFile: "/usr/share/AAVMF/AAVMF_CODE.fd",
+		VariablesFile: "/usr/share/AAVMF/AAVMF_VARS.fd", VariablesBytes: 64 << 20,
 		Transport: PCIExpress, Console: "ttyAMA0", Migratable: true,
 	},
 	{
@@ -86,7 +87,8 @@ var boards = []Board{
 	{
 		Architecture: argonv1.Architecture_ARCHITECTURE_S390X, Capability: argonv1.Capability_CAPABILITY_QEMU_S390X,
 		Emulator: "qemu-system-s390x", Packages: []string{"qemu-system-s390x"},
-		Machine: "s390-ccw-virtio", Firmware: "s390-ccw", Transport: CCW, Console: "ttysclp0", MaxCPUs: 248, Migratable: true, Hotplug: true,
+		Machine: "s390-ccw-virtio", Firmware: "s390-ccw", Transport: CCW, Console: "ttysclp0", MaxCPUs: 248,
+		Migratable: true, Hotplug: true,
 	},
 	{
 		Architecture: argonv1.Architecture_ARCHITECTURE_RISCV64, Capability: argonv1.Capability_CAPABILITY_QEMU_RISCV64,
@@ -170,7 +172,8 @@ func pcSetting(s *argonv1.MachineSpec) string {
 		return "hardware profiles"
 	case m.GetChipset() > pc || m.GetDiskBus() > virtio || m.GetNic() > argonv1.NicModel_NIC_MODEL_VIRTIO:
 		return "a choice of chipset, disk bus or NIC model"
-	case m.GetPointer() > argonv1.Pointer_POINTER_VIRTIO || m.GetScreen() > argonv1.VideoModel_VIDEO_MODEL_VGA || m.GetKeyboard() > argonv1.Keyboard_KEYBOARD_PS2:
+	case m.GetPointer() > argonv1.Pointer_POINTER_VIRTIO || m.GetScreen() > argonv1.VideoModel_VIDEO_MODEL_VGA ||
+		m.GetKeyboard() > argonv1.Keyboard_KEYBOARD_PS2:
 		return "a choice of video adapter, keyboard or pointer"
 	case m.GetTpm() == tpm || m.GetSecureBoot() == secure:
 		return "a TPM or Secure Boot"

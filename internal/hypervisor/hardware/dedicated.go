@@ -61,7 +61,8 @@ func CheckDedicated(s *argonv1.MachineSpec) error {
 	case page != 0 && page != 2<<20 && page != 1<<30:
 		return fmt.Errorf("invalid huge page size %s (want 2MiB or 1GiB)", humanize.IBytes(page))
 	case page != 0 && s.GetMemoryBytes()%page != 0:
-		return fmt.Errorf("memory size %s is not a multiple of the huge page size %s", humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(page))
+		return fmt.Errorf("memory size %s is not a multiple of the huge page size %s",
+			humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(page))
 	case devices > hypervisor.MaxHostDevices:
 		return fmt.Errorf("too many host devices: %d (limit %d)", devices, hypervisor.MaxHostDevices)
 	case (page != 0 || devices > 0) && s.GetMaxMemoryBytes() != 0:

@@ -18,10 +18,13 @@ func Guest(m *argonv1.Model, h *argonv1.Hardware) hypervisor.Model {
 	resolved := Resolve(m)
 	g := hypervisor.Model{
 		Architecture: m.GetArchitecture(), XenMode: XenMode(m),
-		Chipset: hypervisor.Chipset(omitDefault(record.FormatEnum(resolved.GetChipset()), "pc")), Pointer: hypervisor.Pointer(omitDefault(record.FormatEnum(resolved.GetPointer()), "virtio")),
-		Display: hypervisor.Display(omitDefault(record.FormatEnum(resolved.GetScreen()), "vga")), USBKeyboard: resolved.GetKeyboard() == argonv1.Keyboard_KEYBOARD_USB,
-		Boot: hypervisor.Boot(omitDefault(record.FormatEnum(resolved.GetBoot()), "disk")), BootOnce: hypervisor.Boot(record.FormatEnum(h.GetBootOnce())),
-		LocalTime: resolved.GetClock() == local, SecureBoot: SecureBoot(m), Plain: Plain(m), FloppyDrive: h.GetFloppyDrive(),
+		Chipset:     hypervisor.Chipset(omitDefault(record.FormatEnum(resolved.GetChipset()), "pc")),
+		Pointer:     hypervisor.Pointer(omitDefault(record.FormatEnum(resolved.GetPointer()), "virtio")),
+		Display:     hypervisor.Display(omitDefault(record.FormatEnum(resolved.GetScreen()), "vga")),
+		USBKeyboard: resolved.GetKeyboard() == argonv1.Keyboard_KEYBOARD_USB,
+		Boot:        hypervisor.Boot(omitDefault(record.FormatEnum(resolved.GetBoot()), "disk")),
+		BootOnce:    hypervisor.Boot(record.FormatEnum(h.GetBootOnce())),
+		LocalTime:   resolved.GetClock() == local, SecureBoot: SecureBoot(m), Plain: Plain(m), FloppyDrive: h.GetFloppyDrive(),
 	}
 	g.CDDrive = h.GetCdDrive() || g.Plain // guests with virtio drivers get a CD drive on demand, at their next start
 	g.Nested = record.WantsNesting(m)

@@ -86,7 +86,9 @@ func nearestNIC(word string) (nic argonv1.NicModel, same bool) {
 	if word == "" {
 		return argonv1.NicModel_NIC_MODEL_UNSPECIFIED, true
 	}
-	for _, nic := range []argonv1.NicModel{argonv1.NicModel_NIC_MODEL_VIRTIO, e1000e, e1000, rtl8139, pcnet, argonv1.NicModel_NIC_MODEL_NE2K} {
+	for _, nic := range []argonv1.NicModel{
+		argonv1.NicModel_NIC_MODEL_VIRTIO, e1000e, e1000, rtl8139, pcnet, argonv1.NicModel_NIC_MODEL_NE2K,
+	} {
 		if strings.HasPrefix(word, record.FormatEnum(nic)) {
 			return nic, true
 		}

@@ -95,7 +95,10 @@ type Platform struct {
 // PlatformOf returns the platform of a machine that boots with the given spec.
 func PlatformOf(s *argonv1.MachineSpec) Platform {
 	m := s.GetModel()
-	p := Platform{Architecture: m.GetArchitecture(), PrefersXen: WantsXen(m), OnlyXen: m.GetHypervisor() == argonv1.Hypervisor_HYPERVISOR_XEN}
+	p := Platform{
+		Architecture: m.GetArchitecture(), PrefersXen: WantsXen(m),
+		OnlyXen: m.GetHypervisor() == argonv1.Hypervisor_HYPERVISOR_XEN,
+	}
 	if m.GetHypervisor() != argonv1.Hypervisor_HYPERVISOR_QEMU && XenObstacle(s) == "" {
 		p.XenMode = XenMode(m)
 	}

@@ -193,7 +193,8 @@ func field(value protoreflect.Enum) protoreflect.FieldDescriptor {
 			return f
 		}
 	}
-	panic(fmt.Sprintf("no model field has type %s", value.Descriptor().FullName())) // reached only if a profile is invalid, which the tests catch
+	// reached only if a profile is invalid, which the tests catch
+	panic(fmt.Sprintf("no model field has type %s", value.Descriptor().FullName()))
 }
 
 // Field returns the name of the field that the setting changes in a machine's hardware model.

@@ -287,7 +287,8 @@ func (r *run) testSaveRestore(g hypervisor.Guest, id string) hypervisor.Guest {
 
 	spec, broken := r.Spec(id), errors.New("stream interrupted")
 	spec.Machine = platform.Machine
-	if _, err := restorer.Restore(r.Context(), spec, io.MultiReader(io.NewSectionReader(memory, 0, size/2), failingReader{broken})); !errors.Is(err, broken) {
+	if _, err := restorer.Restore(r.Context(), spec,
+		io.MultiReader(io.NewSectionReader(memory, 0, size/2), failingReader{broken})); !errors.Is(err, broken) {
 		r.Fatalf("restore from an interrupted stream: %v", err)
 	}
 	r.checkGuests()

@@ -73,7 +73,8 @@ func (b board) deviceArgs(s hypervisor.Spec) (args []string) {
 		args = append(args, "-kernel", b.FirmwareFile) // This is a boot loader that QEMU's own firmware starts.
 	}
 	if s.Seed != "" {
-		args = append(args, "-blockdev", seedNode(s), "-device", b.virtio("blk", slotSeed, property{"drive", "seed"}, property{"serial", "seed"}).text())
+		args = append(args, "-blockdev", seedNode(s), "-device",
+			b.virtio("blk", slotSeed, property{"drive", "seed"}, property{"serial", "seed"}).text())
 	}
 	if s.Model.CDDrive {
 		args = append(args, b.cdArgs(s)...)
@@ -154,14 +155,17 @@ func (g *guest) connectHub(ctx context.Context, n hypervisor.Network) error {
 	if err := g.monitor.executeWith(ctx, "netdev_add", args, nil); err != nil {
 		return err
 	}
-	return g.monitor.executeWith(ctx, "netdev_add", map[string]any{"type": "hubport", "id": tap + "-port", "hubid": n.Slot, "netdev": tap}, nil)
+	return g.monitor.executeWith(ctx, "netdev_add", map[string]any{
+		"type": "hubport", "id": tap + "-port", "hubid": n.Slot, "netdev": tap,
+	}, nil)
 }
 
 // checkScreen returns an error if the guest has no screen.
 func (g *guest) checkScreen(ctx context.Context) error {
 	b, err := g.monitor.board(ctx)
 	if err == nil && !b.IsPC() {
-		err = fmt.Errorf("a screen for %s machines is %w: use the serial console", record.FormatEnum(b.Architecture), hypervisor.ErrUnsupported)
+		err = fmt.Errorf("a screen for %s machines is %w: use the serial console",
+			record.FormatEnum(b.Architecture), hypervisor.ErrUnsupported)
 	}
 	return err
 }

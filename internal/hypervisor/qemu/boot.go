@@ -59,7 +59,10 @@ func (g *guest) setBootIndex(ctx context.Context, s hypervisor.Spec, kind hyperv
 		device = peripherals + nicID(0)
 	case kind == hypervisor.FromFloppy && s.Model.FloppyDrive:
 		var bus string
-		if err := g.monitor.executeWith(ctx, "qom-get", map[string]string{"path": peripherals + floppyID, "property": "parent_bus"}, &bus); err != nil {
+		err := g.monitor.executeWith(ctx, "qom-get", map[string]string{
+			"path": peripherals + floppyID, "property": "parent_bus",
+		}, &bus)
+		if err != nil {
 			return err
 		}
 		device, name = path.Dir(bus), "bootindexA" // the property belongs to the floppy controller

@@ -35,7 +35,8 @@ func hugePageArgs(s hypervisor.Spec) []string {
 		return nil
 	}
 	return []string{
-		"-object", fmt.Sprintf("memory-backend-memfd,id=pc.ram,size=%d,hugetlb=on,hugetlbsize=%d,prealloc=on", s.MemoryBytes, s.HugePageBytes),
+		"-object", fmt.Sprintf("memory-backend-memfd,id=pc.ram,size=%d,hugetlb=on,hugetlbsize=%d,prealloc=on",
+			s.MemoryBytes, s.HugePageBytes),
 		"-machine", "memory-backend=pc.ram",
 	}
 }
@@ -65,7 +66,8 @@ func hostPCI(functions []string, n int, q35 bool) (devices []string) {
 	switch {
 	case q35:
 		bus, slot = fmt.Sprintf("hostpci%d", n), 0
-		devices = append(devices, fmt.Sprintf("pcie-root-port,id=%s,chassis=%d,multifunction=on,%s.%d", bus, hypervisor.MaxNetworks+1+n, addr(slotHostPCI), n))
+		devices = append(devices, fmt.Sprintf("pcie-root-port,id=%s,chassis=%d,multifunction=on,%s.%d",
+			bus, hypervisor.MaxNetworks+1+n, addr(slotHostPCI), n))
 	case n == 0:
 		devices = append(devices, "pci-bridge,id=hostpci,chassis_nr=1,shpc=off,multifunction=on,addr="+pcHostPCI)
 	}

@@ -76,7 +76,9 @@ func (g *guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
 			names[diskNode(slot)] = true
 		}
 	}
-	return hypervisor.Devices{Disks: slots(names, diskNode, hypervisor.MaxDisks), Networks: slots(names, nicID, hypervisor.MaxNetworks)}, nil
+	return hypervisor.Devices{
+		Disks: slots(names, diskNode, hypervisor.MaxDisks), Networks: slots(names, nicID, hypervisor.MaxNetworks),
+	}, nil
 }
 
 func slots(names map[string]bool, name func(int) string, limit int) (list []int) {

@@ -118,7 +118,8 @@ func (b board) diskDevice(d hypervisor.Disk, n int, chipset hypervisor.Chipset) 
 	if d.Bus == hypervisor.NVMe { // NVMe supports none of the remaining properties
 		return p
 	}
-	return append(p, property{"werror", onError}, property{"rerror", onError}, property{"cyls", 16383}, property{"heads", 16}, property{"secs", 63})
+	return append(p, property{"werror", onError}, property{"rerror", onError}, property{"cyls", 16383},
+		property{"heads", 16}, property{"secs", 63})
 }
 
 // GrowDisk implements hypervisor.Grower. QEMU's NBD block node keeps the size that it saw when it

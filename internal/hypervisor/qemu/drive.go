@@ -33,7 +33,9 @@ func driveArgs(s hypervisor.Spec) (args []string) {
 		if q35 {
 			bus = "ide.5"
 		}
-		add(hypervisor.CDDrive, properties{{"driver", "ide-cd"}, {"bootindex", fallbackBootIndex[hypervisor.FromCD]}, {"bus", bus}, {"unit", 0}}...)
+		add(hypervisor.CDDrive, properties{
+			{"driver", "ide-cd"}, {"bootindex", fallbackBootIndex[hypervisor.FromCD]}, {"bus", bus}, {"unit", 0},
+		}...)
 	}
 	if s.Model.FloppyDrive {
 		if q35 { // the PC chipset has a built-in floppy controller
@@ -78,7 +80,8 @@ func (g *guest) insert(ctx context.Context, names map[string]bool, d hypervisor.
 	if err := g.monitor.executeWith(ctx, "blockdev-open-tray", drive, nil); err != nil {
 		return err
 	}
-	if err := g.monitor.executeWith(ctx, "blockdev-insert-medium", map[string]string{"id": id, "node-name": diskNode(d.Slot)}, nil); err != nil {
+	if err := g.monitor.executeWith(ctx, "blockdev-insert-medium",
+		map[string]string{"id": id, "node-name": diskNode(d.Slot)}, nil); err != nil {
 		return err
 	}
 	return g.monitor.executeWith(ctx, "blockdev-close-tray", drive, nil)

@@ -121,7 +121,9 @@ func (h *Hypervisor) Receive(ctx context.Context, spec hypervisor.Spec) (hypervi
 
 // start launches QEMU and then calls the callback, which either boots the guest or prepares it for
 // an incoming migration.
-func (h *Hypervisor) start(ctx context.Context, spec hypervisor.Spec, begin func(*guest, context.Context) error, more ...string) (hypervisor.Guest, error) {
+func (h *Hypervisor) start(
+	ctx context.Context, spec hypervisor.Spec, begin func(*guest, context.Context) error, more ...string,
+) (hypervisor.Guest, error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout(spec))
 	defer cancel()
 	g, err := h.launch(ctx, spec, more...)

@@ -101,7 +101,8 @@ func (s *saver) DropSave(ctx context.Context) error {
 	}
 	err := spool.Close()
 	var refused *qmp.Error
-	if cerr := s.monitor.executeWith(ctx, "closefd", map[string]string{"fdname": memoryStream}, nil); !errors.As(cerr, &refused) { // QEMU rejects closefd if it has no such descriptor
+	cerr := s.monitor.executeWith(ctx, "closefd", map[string]string{"fdname": memoryStream}, nil)
+	if !errors.As(cerr, &refused) { // QEMU rejects closefd if it has no such descriptor
 		err = errors.Join(err, cerr)
 	}
 	return err
@@ -163,7 +164,8 @@ func (s *saver) save(ctx context.Context, memory *spoolReader, keepRunning bool)
 		return fmt.Errorf("the guest has crashed (%s)", now.Reason)
 	}
 	if !keepRunning {
-		if err := errors.Join(s.migrator.setCapabilities(ctx, capability{liveSnapshotCap, false}), s.monitor.passFD(ctx, memory.file, memoryStream)); err != nil {
+		if err := errors.Join(s.migrator.setCapabilities(ctx, capability{liveSnapshotCap, false}),
+			s.monitor.passFD(ctx, memory.file, memoryStream)); err != nil {
 			return err
 		}
 	}

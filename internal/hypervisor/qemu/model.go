@@ -49,7 +49,8 @@ func modelArgs(s hypervisor.Spec) []string {
 		args = append(args, "-device", "usb-kbd,bus=usb.0")
 	}
 	if _, has := diskIn(s, hypervisor.TPMStore); has {
-		args = append(args, "-chardev", "socket,id=tpm,fd="+tpm.Descriptor, "-tpmdev", "emulator,id=tpm,chardev=tpm", "-device", "tpm-tis,tpmdev=tpm")
+		args = append(args, "-chardev", "socket,id=tpm,fd="+tpm.Descriptor, "-tpmdev", "emulator,id=tpm,chardev=tpm",
+			"-device", "tpm-tis,tpmdev=tpm")
 	}
 	return append(args, driveArgs(s)...)
 }
@@ -78,7 +79,12 @@ func controller(s hypervisor.Spec) string {
 func portArgs() []string {
 	var args []string
 	for slot := range hypervisor.MaxNetworks {
-		p := properties{{"driver", "pcie-root-port"}, {"id", portID(slot)}, {"chassis", slot + 1}, {"addr", fmt.Sprintf("%#x.%d", slotNetwork, slot)}}
+		p := properties{
+			{"driver", "pcie-root-port"},
+			{"id", portID(slot)},
+			{"chassis", slot + 1},
+			{"addr", fmt.Sprintf("%#x.%d", slotNetwork, slot)},
+		}
 		if slot == 0 {
 			p = append(p, property{"multifunction", "on"})
 		}

@@ -232,5 +232,7 @@ func crashReason(e qmp.Event) hypervisor.PauseReason {
 
 // isChangeEvent reports whether e is an event that migration or hotplug code waits for.
 func isChangeEvent(e qmp.Event) bool {
-	return slices.Contains([]string{"MIGRATION", "DEVICE_DELETED", "DEVICE_UNPLUG_GUEST_ERROR", "DEVICE_TRAY_MOVED", "MEMORY_DEVICE_SIZE_CHANGE"}, e.Name)
+	return slices.Contains([]string{
+		"MIGRATION", "DEVICE_DELETED", "DEVICE_UNPLUG_GUEST_ERROR", "DEVICE_TRAY_MOVED", "MEMORY_DEVICE_SIZE_CHANGE",
+	}, e.Name)
 }

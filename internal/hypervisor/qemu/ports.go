@@ -27,7 +27,9 @@ func (g *guest) SetPorts(ctx context.Context, desired []hypervisor.Port) error {
 		}
 	}
 	for _, p := range desired {
-		output, err := g.monitor.executeHMP(ctx, fmt.Sprintf("hostfwd_add %s %s:%s:%d-:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort, p.GuestPort))
+		output, err := g.monitor.executeHMP(ctx,
+			fmt.Sprintf("hostfwd_add %s %s:%s:%d-:%d",
+				publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort, p.GuestPort))
 		if err == nil && output != "" {
 			err = fmt.Errorf("guest %s: QEMU reported: %s", g.id, printable(strings.ReplaceAll(output, "\r\n", " "), maxLogLineBytes))
 		}
@@ -54,6 +56,7 @@ func parseForwards(output string) (ports []hypervisor.Port) {
 
 // unforward removes a port forward. It is not an error if the forward does not exist.
 func (g *guest) unforward(ctx context.Context, p hypervisor.Port) error {
-	_, err := g.monitor.executeHMP(ctx, fmt.Sprintf("hostfwd_remove %s %s:%s:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort))
+	_, err := g.monitor.executeHMP(ctx,
+		fmt.Sprintf("hostfwd_remove %s %s:%s:%d", publishedNetwork, p.Protocol(), p.HostAddress, p.HostPort))
 	return err
 }

@@ -205,7 +205,8 @@ func bootARM(ctx context.Context, path string, a hypervisor.Acceleration, cred *
 		0x14000000, // b .
 	}
 	args := append(board{hardware.BoardOf(record.ARM64)}.machineArgs(hypervisor.Spec{Acceleration: a}),
-		"-nodefaults", "-no-user-config", "-display", "none", "-serial", "stdio", "-device", fmt.Sprintf("loader,addr=%#x,cpu-num=0", entry))
+		"-nodefaults", "-no-user-config", "-display", "none", "-serial", "stdio", "-device",
+		fmt.Sprintf("loader,addr=%#x,cpu-num=0", entry))
 	for i, instruction := range code {
 		args = append(args, "-device", fmt.Sprintf("loader,addr=%#x,data=%#x,data-len=4", entry+4*i, instruction))
 	}

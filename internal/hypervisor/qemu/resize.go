@@ -43,7 +43,8 @@ func randomArgs(s hypervisor.Spec) []string {
 	}
 	return append(args,
 		"-object", fmt.Sprintf("memory-backend-ram,id=more,reserve=off,size=%d", s.Hotplug.MemoryBytes-s.Hotplug.BootMemoryBytes),
-		"-device", fmt.Sprintf("virtio-mem-pci,id=%s,memdev=more,block-size=2M,requested-size=%d,%s.1", moreMemoryID, s.MemoryBytes-s.Hotplug.BootMemoryBytes, addr(slotRandom)))
+		"-device", fmt.Sprintf("virtio-mem-pci,id=%s,memdev=more,block-size=2M,requested-size=%d,%s.1",
+			moreMemoryID, s.MemoryBytes-s.Hotplug.BootMemoryBytes, addr(slotRandom)))
 }
 
 // cpuSlot is a hotpluggable vCPU slot. Path is empty while the slot is free.
@@ -113,7 +114,9 @@ func (g *guest) Resize(ctx context.Context, to hypervisor.Size) error {
 	m, err := g.monitor.memorySizes(ctx)
 	more := to.MemoryBytes - m.boot
 	if err == nil && m.requested != more {
-		err = g.monitor.executeWith(ctx, "qom-set", map[string]any{"path": peripherals + moreMemoryID, "property": "requested-size", "value": more}, nil)
+		err = g.monitor.executeWith(ctx, "qom-set", map[string]any{
+			"path": peripherals + moreMemoryID, "property": "requested-size", "value": more,
+		}, nil)
 	}
 	for err == nil && m.plugged != more {
 		has := humanize.IBytes(uint64(m.boot + m.plugged))
@@ -121,7 +124,8 @@ func (g *guest) Resize(ctx context.Context, to hypervisor.Size) error {
 			m, err = g.monitor.memorySizes(ctx)
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("%w: the guest has %s of memory; either that memory is in use and cannot be unplugged, or the guest has no virtio-mem driver", hypervisor.ErrRefused, has)
+			return fmt.Errorf("%w: the guest has %s of memory; either that memory is in use and cannot be unplugged, or the guest has no virtio-mem driver",
+				hypervisor.ErrRefused, has)
 		}
 	}
 	return err

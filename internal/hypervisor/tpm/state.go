@@ -68,7 +68,9 @@ func write(v device, state []byte) error {
 	if err != nil {
 		return err
 	}
-	if bytes.Equal(newest, state) { // an earlier attempt wrote this state but may not have flushed it; the other half may hold the only durable state, so leave it alone
+	if bytes.Equal(newest, state) {
+		// an earlier attempt wrote this state but may not have flushed it; the other half may hold the only
+		// durable state, so leave it alone
 		return v.Flush()
 	}
 	count++

@@ -280,7 +280,10 @@ func (h *Hypervisor) List(ctx context.Context) (ids []string, err error) {
 }
 
 func (h *Hypervisor) newGuest(spec hypervisor.Spec, pid int) *guest {
-	return &guest{driver: h, id: spec.ID, dir: spec.Dir, pid: pid, mode: spec.Model.XenMode, exited: h.opts.Runner.Done(spec.ID), done: make(chan struct{})}
+	return &guest{
+		driver: h, id: spec.ID, dir: spec.Dir, pid: pid, mode: spec.Model.XenMode, exited: h.opts.Runner.Done(spec.ID),
+		done: make(chan struct{}),
+	}
 }
 
 // expose starts to follow a guest's console and exit, and returns the guest with the optional

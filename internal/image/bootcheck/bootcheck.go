@@ -59,7 +59,10 @@ func (r Report) Advice(machine, busName string) (lines []*argonv1.Hint) {
 		lines = append(lines, suggestHardware(machine, boots))
 	}
 	for _, c := range r.nics {
-		lines = append(lines, &argonv1.Hint{Text: fmt.Sprintf("%s refers to NIC %s, which may have a different name here: check `ip link` on the console", c.file, c.name)})
+		lines = append(lines, &argonv1.Hint{
+			Text: fmt.Sprintf("%s refers to NIC %s, which may have a different name here: check `ip link` on the console",
+				c.file, c.name),
+		})
 	}
 	return lines
 }
@@ -87,7 +90,8 @@ func (r Report) obstacles(b bus) (lines []string) {
 	}
 	for _, d := range r.disks {
 		if !strings.HasPrefix(d.name, b.prefix) {
-			lines = append(lines, fmt.Sprintf("%s refers to %s, which has a different name on %s: use UUID= instead", d.file, d.name, b.name))
+			lines = append(lines, fmt.Sprintf("%s refers to %s, which has a different name on %s: use UUID= instead",
+				d.file, d.name, b.name))
 		}
 	}
 	return lines

@@ -97,7 +97,10 @@ func (r *Report) readEtc(etc dir) {
 		}
 	}
 	files := []string{"network/interfaces"}
-	for _, folder := range []string{"network/interfaces.d", "netplan", "systemd/network", "NetworkManager/system-connections", "sysconfig/network-scripts", "sysconfig/network"} {
+	for _, folder := range []string{
+		"network/interfaces.d", "netplan", "systemd/network", "NetworkManager/system-connections",
+		"sysconfig/network-scripts", "sysconfig/network",
+	} {
 		for _, name := range etc.in(folder).names() {
 			if !strings.HasPrefix(folder, "sysconfig") || strings.HasPrefix(name, "ifcfg-") {
 				files = append(files, folder+"/"+name)
@@ -142,8 +145,10 @@ func driversOf(boot dir, names []string, version string) map[string]bool {
 			has[module] = strings.Contains(config, "CONFIG_"+option+"=y")
 		}
 	}
-	for _, name := range []string{"initrd.img-" + version, "initramfs-" + version + ".img", "initrd-" + version + ".img", "initrd-" + version} {
-		if config != "" && slices.Contains(names, name) && boot.run(func(r io.Reader) error { return findModules(r, has) }, "cat", boot.in(name).path) == nil {
+	for _, name := range []string{"initrd.img-" + version, "initramfs-" + version + ".img", "initrd-" + version +
+		".img", "initrd-" + version} {
+		if config != "" && slices.Contains(names, name) &&
+			boot.run(func(r io.Reader) error { return findModules(r, has) }, "cat", boot.in(name).path) == nil {
 			return has
 		}
 	}

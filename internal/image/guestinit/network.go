@@ -113,7 +113,9 @@ func (l lease) apply(nic netlink.Link) error {
 		return fmt.Errorf("add address %s: %w", l.address.IPNet, err)
 	}
 	if l.gateway != nil {
-		if err := netlink.RouteReplace(&netlink.Route{LinkIndex: nic.Attrs().Index, Gw: l.gateway, Priority: nic.Attrs().Index}); err != nil {
+		if err := netlink.RouteReplace(&netlink.Route{
+			LinkIndex: nic.Attrs().Index, Gw: l.gateway, Priority: nic.Attrs().Index,
+		}); err != nil {
 			return fmt.Errorf("add route via %s: %w", l.gateway, err)
 		}
 	}

@@ -57,7 +57,9 @@ func run() error {
 	if err := mountVolumes(o.Mounts, runAs, initramfs); err != nil {
 		return err
 	}
-	if err := errors.Join(initramfs.RemoveAll(initconfig.XFSDrivers), initramfs.RemoveAll(initconfig.EmptyFilesystems), initramfs.Close()); err != nil { // free the memory for the app
+	if err := errors.Join(initramfs.RemoveAll(initconfig.XFSDrivers), initramfs.RemoveAll(initconfig.EmptyFilesystems),
+		initramfs.Close()); err != nil {
+		// free the memory for the app
 		return err
 	}
 	if err := mountFiles(o.Files, runAs); err != nil {

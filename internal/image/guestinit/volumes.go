@@ -191,7 +191,8 @@ func mountFiles(files []initconfig.File, runAs *user.ExecUser) error {
 	for i, f := range files {
 		at := filepath.Join(memoryFilesDir, strconv.Itoa(i))
 		uid, gid := cmp.Or(f.UID, new(uint32(runAs.Uid))), cmp.Or(f.GID, new(uint32(runAs.Gid)))
-		if err := errors.Join(os.WriteFile(at, f.Data, 0o400), os.Chown(at, int(*uid), int(*gid)), os.Chmod(at, cmp.Or(f.Mode, 0o400))); err != nil {
+		if err := errors.Join(os.WriteFile(at, f.Data, 0o400), os.Chown(at, int(*uid), int(*gid)),
+			os.Chmod(at, cmp.Or(f.Mode, 0o400))); err != nil {
 			return err
 		}
 		target, err := openMountTarget(f.Path)

@@ -55,7 +55,9 @@ const retryHint = "fix the problem and run the command again; copied data is kep
 // Copy makes the target volume identical to the host's disk, except for data that is written to the
 // disk during the copy. It calls progress with the bytes done and the total, first while comparing
 // and then while copying. A failed Copy can be repeated and keeps the data already copied.
-func (h Host) Copy(ctx context.Context, disk string, info HostInfo, to Target, progress func(phase string, done, total int64)) (Pass, error) {
+func (h Host) Copy(
+	ctx context.Context, disk string, info HostInfo, to Target, progress func(phase string, done, total int64),
+) (Pass, error) {
 	began := time.Now()
 	differ, err := h.compare(ctx, disk, info, to, progress)
 	if err != nil {
@@ -78,29 +80,32 @@ func (h Host) Copy(ctx context.Context, disk string, info HostInfo, to Target, p
 func (a HostInfo) length(block int64) int64 { return min(BlockSize, a.Size-block*BlockSize) }
 
 // compare returns the indexes of the blocks that differ.
-func (h Host) compare(ctx context.Context, disk string, info HostInfo, with io.ReaderAt, progress func(string, int64, int64)) (differ []int64, err error) {
+func (h Host) compare(
+	ctx context.Context, disk string, info HostInfo, with io.ReaderAt, progress func(string, int64, int64),
+) (differ []int64, err error) {
 	count := (info.Size + BlockSize - 1) / BlockSize
-	err = h.runWithIdleTimeout(ctx, fmt.Sprintf(bourne(checksumScript), quote(disk), count, BlockSize, info.sum), func(out io.Reader) error {
-		lines, own := bufio.NewScanner(out), make([]byte, BlockSize)
-		for n := range count {
-			if !lines.Scan() {
-				return errTruncatedOutput
+	err = h.runWithIdleTimeout(ctx, fmt.Sprintf(bourne(checksumScript), quote(disk), count, BlockSize, info.sum),
+		func(out io.Reader) error {
+			lines, own := bufio.NewScanner(out), make([]byte, BlockSize)
+			for n := range count {
+				if !lines.Scan() {
+					return errTruncatedOutput
+				}
+				theirs, err := info.sum.parse(lines.Text())
+				if err != nil {
+					return err
+				}
+				own := own[:info.length(n)]
+				if _, err := with.ReadAt(own, n*BlockSize); err != nil {
+					return fmt.Errorf("read volume: %w", err)
+				}
+				if info.sum.compute(own) != theirs {
+					differ = append(differ, n)
+				}
+				progress("comparing", min((n+1)*BlockSize, info.Size), info.Size)
 			}
-			theirs, err := info.sum.parse(lines.Text())
-			if err != nil {
-				return err
-			}
-			own := own[:info.length(n)]
-			if _, err := with.ReadAt(own, n*BlockSize); err != nil {
-				return fmt.Errorf("read volume: %w", err)
-			}
-			if info.sum.compute(own) != theirs {
-				differ = append(differ, n)
-			}
-			progress("comparing", min((n+1)*BlockSize, info.Size), info.Size)
-		}
-		return nil
-	})
+			return nil
+		})
 	return differ, err
 }
 

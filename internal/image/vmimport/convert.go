@@ -58,7 +58,10 @@ func (m *Machine) parse(req *argonv1.ConvertMachineDefinitionRequest) (disks []*
 	case argonv1.DefinitionFormat_DEFINITION_FORMAT_LIBVIRT:
 		elements, err := m.readDomain(text)
 		for _, d := range elements {
-			disks = append(disks, &definedDisk{Source: sourceOf(d), Raw: d.first("driver").attr("type") == "raw", BackingSource: sourceOf(d.first("backingStore"))})
+			disks = append(disks, &definedDisk{
+				Source: sourceOf(d), Raw: d.first("driver").attr("type") == "raw",
+				BackingSource: sourceOf(d.first("backingStore")),
+			})
 		}
 		return disks, err
 	case argonv1.DefinitionFormat_DEFINITION_FORMAT_PROXMOX:
@@ -82,7 +85,8 @@ func (m *Machine) parse(req *argonv1.ConvertMachineDefinitionRequest) (disks []*
 
 // convert converts a definition with m.converter, applies the result, and returns the disks.
 func (m *Machine) convert(format argonv1.DefinitionFormat, from io.Reader, disks []string) ([]*definedDisk, error) {
-	text, err := io.ReadAll(io.LimitReader(from, MaxDefinition+1)) // read one byte too many, so that the converter rejects an oversized definition
+	// read one byte too many, so that the converter rejects an oversized definition
+	text, err := io.ReadAll(io.LimitReader(from, MaxDefinition+1))
 	if err != nil {
 		return nil, err
 	}

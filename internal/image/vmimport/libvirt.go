@@ -67,7 +67,8 @@ func (m *Machine) domain(domain *chain.File, files chain.Files) (disks []*chain.
 			return nil, err
 		}
 		if base := disk.GetBackingSource(); base != "" && d.SelfContained() {
-			return nil, fmt.Errorf("%s says that %s has the backing file %.200q, but the image header does not name it: add it with `qemu-img rebase -u`", domain.Name(), f.Name(), base)
+			return nil, fmt.Errorf("%s says that %s has the backing file %.200q, but the image header does not name it: add it with `qemu-img rebase -u`",
+				domain.Name(), f.Name(), base)
 		}
 		disks = append(disks, d)
 	}
@@ -109,7 +110,8 @@ func (m *Machine) readDomain(text []byte) ([]element, error) {
 	if domain.attr("type") == "xen" {
 		return disks, m.applyXen(h, cmp.Or(map[string]string{"hvm": "hvm", "xenpvh": "pvh"}[os.first("type").Text], "pv"))
 	}
-	h.cpuType, h.machineType = cmp.Or(domain.first("cpu").first("model").Text, domain.first("cpu").attr("mode")), os.first("type").attr("machine")
+	h.cpuType, h.machineType = cmp.Or(domain.first("cpu").first("model").Text, domain.first("cpu").attr("mode")),
+		os.first("type").attr("machine")
 	h.HyperV = len(domain.first("features").all("hyperv")) > 0
 	h.WatchdogStops = slices.Contains([]string{"poweroff", "shutdown"}, devices.first("watchdog").attr("action"))
 	m.applyConfig(h)

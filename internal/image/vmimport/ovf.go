@@ -23,7 +23,8 @@ func (m *Machine) ovf(description *chain.File, files chain.Files) error {
 	for _, f := range files {
 		named := strings.Contains(text, f.Name()) || strings.Contains(text, url.PathEscape(f.Name()))
 		if !named && !slices.Contains([]string{".ovf", ".mf", ".cert"}, strings.ToLower(filepath.Ext(f.Path))) {
-			return fmt.Errorf("%s does not reference %s: omit the file, or import it with `argon volume import`", description.Name(), f.Name())
+			return fmt.Errorf("%s does not reference %s: omit the file, or import it with `argon volume import`",
+				description.Name(), f.Name())
 		}
 	}
 	m.Uploads = []Upload{asOVA(files)}

@@ -36,7 +36,8 @@ func (m *Machine) proxmox(ctx context.Context, from io.Reader) error {
 	if len(devices) == 0 {
 		return errors.New("the backup has no disk")
 	}
-	disks, err := m.convert(argonv1.DefinitionFormat_DEFINITION_FORMAT_PROXMOX, strings.NewReader(archive.Configs["qemu-server.conf"]), slices.Collect(maps.Keys(devices)))
+	disks, err := m.convert(argonv1.DefinitionFormat_DEFINITION_FORMAT_PROXMOX,
+		strings.NewReader(archive.Configs["qemu-server.conf"]), slices.Collect(maps.Keys(devices)))
 	if err != nil {
 		return err
 	}

@@ -27,7 +27,8 @@ type sourceConfig struct {
 func (m *Machine) applyConfig(h sourceConfig) {
 	const mib = 1 << 20
 	m.Spec = &argonv1.MachineSpec{
-		Cpus: uint32(min(h.cpus, math.MaxUint32)), MemoryBytes: (h.memoryBytes + mib - 1) / mib * mib, Firmware: argonv1.Firmware_FIRMWARE_BIOS,
+		Cpus: uint32(min(h.cpus, math.MaxUint32)), MemoryBytes: (h.memoryBytes + mib - 1) / mib * mib,
+		Firmware: argonv1.Firmware_FIRMWARE_BIOS,
 	}
 	m.Spec.SystemUuid = hypervisor.ParseUUID(strings.TrimSpace(h.uuid))
 	if h.SecureBoot = h.SecureBoot && h.uefi; h.uefi {

@@ -114,7 +114,8 @@ func parseXLDisk(spec string) xlDisk {
 		positional = slices.Insert(positional, 1, "")
 	}
 	d.target, d.format, d.vdev = cmp.Or(d.target, positional[0]), cmp.Or(d.format, positional[1]), cmp.Or(d.vdev, positional[2])
-	for prefix, rest, found := strings.Cut(d.target, ":"); found && !strings.Contains(prefix, "/"); prefix, rest, found = strings.Cut(rest, ":") {
+	for prefix, rest, found := strings.Cut(d.target, ":"); found &&
+		!strings.Contains(prefix, "/"); prefix, rest, found = strings.Cut(rest, ":") {
 		if d.target = rest; isFormat(prefix) {
 			d.format = prefix
 		}

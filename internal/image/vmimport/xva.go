@@ -101,7 +101,8 @@ func (d *xvaDisk) readChunk(archive *tar.Reader, h *tar.Header) error {
 		return errors.New("the chunk is too large or beyond the end of its disk")
 	}
 	sums := map[string]hash.Hash{h.Name + ".checksum": sha1.New(), h.Name + ".xxhash": xxhash.New()}
-	if _, err := io.Copy(io.MultiWriter(io.NewOffsetWriter(d.file, d.offset), sums[h.Name+".checksum"], sums[h.Name+".xxhash"]), archive); err != nil {
+	if _, err := io.Copy(io.MultiWriter(io.NewOffsetWriter(d.file, d.offset), sums[h.Name+".checksum"],
+		sums[h.Name+".xxhash"]), archive); err != nil {
 		return err
 	}
 	d.next, d.offset = n+1, d.offset+h.Size
@@ -109,7 +110,8 @@ func (d *xvaDisk) readChunk(archive *tar.Reader, h *tar.Header) error {
 		return err
 	}
 	want, err := io.ReadAll(io.LimitReader(archive, 64))
-	if sum := sums[h.Name]; err == nil && (sum == nil || !strings.EqualFold(hex.EncodeToString(sum.Sum(nil)), strings.TrimSpace(string(want)))) {
+	sum := sums[h.Name]
+	if err == nil && (sum == nil || !strings.EqualFold(hex.EncodeToString(sum.Sum(nil)), strings.TrimSpace(string(want)))) {
 		return errors.New("the checksum is missing or wrong: the XVA is damaged")
 	}
 	return cmp.Or(err, d.file.Truncate(d.offset))
@@ -220,7 +222,8 @@ func (m *Machine) xvaDisks(vm xmlrpcValue, objects xvaObjects) (disks []*defined
 			return nil, fmt.Errorf("disk %.40q is a duplicate or has an invalid size", ref)
 		default:
 			if position := vbd.number("userdevice"); position != uint64(len(disks)) {
-				m.note("the disk in position %d becomes %s: update the guest's fstab, unless it uses UUIDs", position, xl.DiskName(len(disks)))
+				m.note("the disk in position %d becomes %s: update the guest's fstab, unless it uses UUIDs",
+					position, xl.DiskName(len(disks)))
 			}
 			disks = append(disks, &definedDisk{Source: ref, Raw: true, SizeBytes: size})
 		}

@@ -53,7 +53,8 @@ func Start(now func() layout.Network) (io.Closer, error) {
 		return nil, err
 	}
 	numbered := *bridge
-	numbered.Name = strconv.Itoa(bridge.Index) // Use the index as the name: Go caches interface names for a minute, and the bridge may be newer than the cache.
+	// Use the index as the name: Go caches interface names for a minute, and the bridge may be newer than the cache.
+	numbered.Name = strconv.Itoa(bridge.Index)
 	conn, _, err := ndp.Listen(&numbered, ndp.Addr(ipam.LinkLocalGateway.String()))
 	if err != nil {
 		return nil, err

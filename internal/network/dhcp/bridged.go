@@ -123,7 +123,9 @@ func serveDevice(f io.ReadWriter, lan int, at *net.Interface, now func() layout.
 			continue
 		}
 		network := now()
-		network.Members, network.Updates = slices.DeleteFunc(network.LocalMembers(), func(m layout.Member) bool { return m.Tap != at.Name }), nil
+		network.Members, network.Updates = slices.DeleteFunc(network.LocalMembers(), func(m layout.Member) bool {
+			return m.Tap != at.Name
+		}), nil
 		if reply := replyTo(network, question); reply != nil {
 			_, _ = f.Write(frame(at.HardwareAddr, question, reply)) // the client retransmits if this is lost
 			if ip := reply.YourIPAddr.To4(); reply.MessageType() == dhcpv4.MessageTypeAck && !ip.IsUnspecified() {
@@ -175,7 +177,8 @@ func listen(at *net.Interface) (*os.File, error) {
 	// Kernels before 4.20 lack this option. That is harmless, because outgoing packets are not
 	// requests.
 	_ = unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1)
-	err = unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
+	err = unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
+		&unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
 	if err == nil {
 		all := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
 		err = unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: all, Ifindex: at.Index})

@@ -76,7 +76,9 @@ func Start(now func() layout.Network, all func() []layout.Network) (io.Closer, e
 		if err != nil {
 			return nil, errors.Join(err, s.Close())
 		}
-		s.serve(&dns.Server{Listener: streamListener{streams, s}, Handler: s, MaxTCPQueries: queriesPerStream, DecorateReader: limitQueries})
+		s.serve(&dns.Server{
+			Listener: streamListener{streams, s}, Handler: s, MaxTCPQueries: queriesPerStream, DecorateReader: limitQueries,
+		})
 	}
 	return s, nil
 }

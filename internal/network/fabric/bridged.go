@@ -28,7 +28,9 @@ func Bridges() ([]string, error) {
 	}
 	var names []string
 	for _, l := range list {
-		if name := l.Attrs().Name; l.Type() == "bridge" && !ownNames.MatchString(name) && !layout.IsNICBridge(name) && !dockerBridges.MatchString(name) {
+		name := l.Attrs().Name
+		if l.Type() == "bridge" && !ownNames.MatchString(name) && !layout.IsNICBridge(name) &&
+			!dockerBridges.MatchString(name) {
 			names = append(names, name)
 		}
 	}

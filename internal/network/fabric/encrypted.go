@@ -13,7 +13,10 @@ import (
 // network, the VXLAN device is bound to the WireGuard device, and is deleted when the WireGuard
 // device is deleted. Traffic can therefore never take an unencrypted path.
 func (k *kernel) vxlan(links map[string]netlink.Link, n layout.Network) (*netlink.Vxlan, error) {
-	v := &netlink.Vxlan{LinkAttrs: attributes(n.Tunnel(), n), VxlanId: int(n.Number), SrcAddr: k.local, Port: layout.Port, Learning: n.Learning}
+	v := &netlink.Vxlan{
+		LinkAttrs: attributes(n.Tunnel(), n), VxlanId: int(n.Number), SrcAddr: k.local, Port: layout.Port,
+		Learning: n.Learning,
+	}
 	if !n.Encrypted {
 		return v, nil
 	}

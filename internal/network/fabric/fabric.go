@@ -244,7 +244,8 @@ func (f *Fabric) serve() error {
 // in f.errs. The caller holds mu.
 func (f *Fabric) configure(networks []layout.Network, resync bool) {
 	if len(networks) == 0 && f.hostLock == nil {
-		if f.noLeftovers = f.noLeftovers || os.Geteuid() != 0 || !hasLeftoverDevices(f.opts.ServerID) && !f.opts.Protected(); f.noLeftovers {
+		f.noLeftovers = f.noLeftovers || os.Geteuid() != 0 || !hasLeftoverDevices(f.opts.ServerID) && !f.opts.Protected()
+		if f.noLeftovers {
 			f.applied, f.errs, f.served = nil, nil, true
 			return // leave the host untouched
 		}

@@ -106,7 +106,8 @@ func (f *Fabric) syncFloatingIPs(networks []layout.Network) error {
 	if f.opts.ForwardFloatingIPs == nil {
 		return nil
 	}
-	taps, has, err := f.forwardFloatingIPs(networks) // Set up forwarding before adding the addresses, or the host would reject their traffic.
+	// Set up forwarding before adding the addresses, or the host would reject their traffic.
+	taps, has, err := f.forwardFloatingIPs(networks)
 	if err != nil {
 		return err
 	}
@@ -155,7 +156,9 @@ func (k *kernel) removeStaleIPs(networks []layout.Network) (taps map[string]netl
 		case wanted[a]:
 			has[a] = a.ip.Is4() || told[a.ip]
 		default:
-			if failed := k.handle.AddrDel(tap, &one); failed != nil && !errors.Is(failed, unix.EADDRNOTAVAIL) && !errors.Is(failed, unix.ENODEV) { // those errors mean that the guest has exited
+			failed := k.handle.AddrDel(tap, &one)
+			if failed != nil && !errors.Is(failed, unix.EADDRNOTAVAIL) && !errors.Is(failed, unix.ENODEV) {
+				// those errors mean that the guest has exited
 				err = errors.Join(err, fmt.Errorf("remove floating IP %s: %w", a.ip, failed))
 			}
 		}

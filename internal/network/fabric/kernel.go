@@ -44,7 +44,8 @@ type kernel struct {
 func newKernel(h *netlink.Handle, address, serverID string) *kernel {
 	return &kernel{
 		handle: h, local: net.ParseIP(address), serverID: serverID, mark: layout.Mark(serverID), learning: map[int]bool{},
-		installed: map[int]map[entry]struct{}{}, synced: map[string]layout.Network{}, rates: map[int]uint64{}, announced: map[netip.Addr]announcement{},
+		installed: map[int]map[entry]struct{}{}, synced: map[string]layout.Network{}, rates: map[int]uint64{},
+		announced: map[netip.Addr]announcement{},
 	}
 }
 
@@ -266,7 +267,9 @@ func (k *kernel) tunnel(links map[string]netlink.Link, bridge netlink.Link, n la
 	}
 	l := links[n.Tunnel()]
 	// The server's address or the network's settings may have changed.
-	if old, ok := l.(*netlink.Vxlan); ok && (!old.SrcAddr.Equal(v.SrcAddr) || old.VtepDevIndex != v.VtepDevIndex || old.Learning != v.Learning || old.MTU != v.MTU) {
+	old, ok := l.(*netlink.Vxlan)
+	if ok && (!old.SrcAddr.Equal(v.SrcAddr) || old.VtepDevIndex != v.VtepDevIndex || old.Learning != v.Learning ||
+		old.MTU != v.MTU) {
 		if err := k.handle.LinkDel(l); err != nil {
 			return nil, err
 		}
@@ -286,7 +289,9 @@ func (k *kernel) tunnel(links map[string]netlink.Link, bridge netlink.Link, n la
 
 // attachTaps attaches the guests' devices to their network's bridge. It calls the given callback
 // for each bridge port before that port starts to forward packets.
-func (k *kernel) attachTaps(links map[string]netlink.Link, bridge netlink.Link, n layout.Network, mtu int, set func(port netlink.Link) error) error {
+func (k *kernel) attachTaps(
+	links map[string]netlink.Link, bridge netlink.Link, n layout.Network, mtu int, set func(port netlink.Link) error,
+) error {
 	for _, m := range n.LocalMembers() {
 		tap := links[m.Tap]
 		if tap == nil {
@@ -369,7 +374,8 @@ func (k *kernel) deleteEntries(l netlink.Link, stale []entry, wanted map[entry]s
 		return nil
 	}
 	index := l.Attrs().Index
-	reassigned := map[netip.Addr]bool{} // Skip IP addresses that now belong to another MAC address: deleting the stale entry would remove the new one.
+	// Skip IP addresses that now belong to another MAC address: deleting the stale entry would remove the new one.
+	reassigned := map[netip.Addr]bool{}
 	for e := range wanted {
 		reassigned[e.ip] = reassigned[e.ip] || e.kind == neighbourEntry
 	}

@@ -48,13 +48,14 @@ func HostRoutes() ([]string, error) {
 		own[l.Attrs().Index] = layout.IsOwnDevice(l.Attrs().Name)
 	}
 	subnets := map[string]bool{}
-	err = netlink.RouteListFilteredIter(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
-		if r.Dst != nil && r.Dst.IP.IsPrivate() && r.Type == unix.RTN_UNICAST && !own[r.LinkIndex] {
-			bits, _ := r.Dst.Mask.Size()
-			subnets[netip.PrefixFrom(netip.AddrFrom4([4]byte(r.Dst.IP.To4())), min(bits, 16)).Masked().String()] = true
-		}
-		return len(subnets) < maxHostRoutes
-	})
+	err = netlink.RouteListFilteredIter(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_UNSPEC},
+		netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
+			if r.Dst != nil && r.Dst.IP.IsPrivate() && r.Type == unix.RTN_UNICAST && !own[r.LinkIndex] {
+				bits, _ := r.Dst.Mask.Size()
+				subnets[netip.PrefixFrom(netip.AddrFrom4([4]byte(r.Dst.IP.To4())), min(bits, 16)).Masked().String()] = true
+			}
+			return len(subnets) < maxHostRoutes
+		})
 	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
 		return nil, fmt.Errorf("list routes: %w", err)
 	}

@@ -27,7 +27,12 @@ func tryNetwork(protect func([]layout.Network) error) error {
 		ID: "n", Name: "trial", Number: 1, NAT: true, Subnets: []netip.Prefix{subnet},
 		// Include a firewall rule in the trial network. This reveals whether the host can enforce
 		// firewall rules before an operator creates a real rule.
-		Rules: []layout.Rule{{Taps: []string{layout.TapName("trial", "")}, Peers: []netip.Prefix{subnet}, Protocols: []byte{unix.IPPROTO_UDP}, Ports: []layout.Ports{{First: 1, Last: 2}}}},
+		Rules: []layout.Rule{
+			{
+				Taps: []string{layout.TapName("trial", "")}, Peers: []netip.Prefix{subnet},
+				Protocols: []byte{unix.IPPROTO_UDP}, Ports: []layout.Ports{{First: 1, Last: 2}},
+			},
+		},
 	}
 	if HasIPv6() {
 		trial.Subnets = append(trial.Subnets, netip.MustParsePrefix("fd00::/64"))

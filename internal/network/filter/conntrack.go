@@ -63,7 +63,8 @@ func limitConnections(networks []layout.Network, limit uint32) error {
 	}
 	t := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: conntrackTable})
 	r := rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "limit", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityMangle,
+		Table: t, Name: "limit", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookPrerouting,
+		Priority: nftables.ChainPriorityMangle,
 	})}
 	c.FlushChain(r.chain)
 	counts := &nftables.Set{

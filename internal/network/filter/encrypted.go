@@ -70,6 +70,9 @@ func fromPeerOf(c *nftables.Conn, t *nftables.Table, n layout.Network) (exprs, e
 
 // tunnelPorts matches packets addressed to the servers' VXLAN ports.
 func tunnelPorts() exprs {
-	between := &expr.Range{Op: expr.CmpOpEq, Register: 1, FromData: []byte{layout.Port >> 8, layout.Port & 0xff}, ToData: []byte{layout.InnerPort >> 8, layout.InnerPort & 0xff}}
+	between := &expr.Range{
+		Op: expr.CmpOpEq, Register: 1, FromData: []byte{layout.Port >> 8, layout.Port & 0xff},
+		ToData: []byte{layout.InnerPort >> 8, layout.InnerPort & 0xff},
+	}
 	return append(port(layout.Port)[:1:1], between)
 }

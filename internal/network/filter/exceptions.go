@@ -66,7 +66,9 @@ func (s *setBuilder) nicRules(n layout.Network, m layout.Member) (list []exprs) 
 	}
 	// A second tag would hide the packet from the firewall, and could select another VLAN.
 	for _, tag := range []uint16{unix.ETH_P_8021Q, unix.ETH_P_8021AD} {
-		list = append(list, join(frameType(unix.ETH_P_8021Q), exprs{typeAfterTag.load(1), equals(binary.BigEndian.AppendUint16(nil, tag))}, spoofed))
+		list = append(list, join(frameType(unix.ETH_P_8021Q), exprs{
+			typeAfterTag.load(1), equals(binary.BigEndian.AppendUint16(nil, tag)),
+		}, spoofed))
 	}
 	for _, vlans := range inVLANs(m.TrunkVLANs()) {
 		list = append(list, join(vlans, accept))
@@ -116,7 +118,8 @@ func (s *setBuilder) macSet(m layout.Member) func(packetField) exprs {
 
 // ipSet is like macSet, for the addresses of one IP version.
 func (s *setBuilder) ipSet(m layout.Member, v ipVersion) func(packetField) exprs {
-	return lookupIn(s.add(&nftables.Set{Name: m.Tap + "_" + v.address.Name, KeyType: v.address, Interval: true}, intervals(allowedSpans(m, v))))
+	return lookupIn(s.add(&nftables.Set{Name: m.Tap + "_" + v.address.Name, KeyType: v.address, Interval: true},
+		intervals(allowedSpans(m, v))))
 }
 
 func allowedSpans(m layout.Member, v ipVersion) (list []span) {

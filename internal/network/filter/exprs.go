@@ -109,7 +109,10 @@ func sourcePort(p uint16) exprs {
 }
 
 func port(p uint16) exprs {
-	return exprs{&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}, equals(binary.BigEndian.AppendUint16(nil, p))}
+	return exprs{
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
+		equals(binary.BigEndian.AppendUint16(nil, p)),
+	}
 }
 
 // source matches a source address in a subnet.
@@ -144,7 +147,10 @@ func inPrefix(p netip.Prefix, at packetField) exprs {
 	size := at.size
 	return exprs{
 		at.load(1),
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: size, Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen()), Xor: make([]byte, size)},
+		&expr.Bitwise{
+			SourceRegister: 1, DestRegister: 1, Len: size, Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen()),
+			Xor: make([]byte, size),
+		},
 		equals(p.Addr().AsSlice()),
 	}
 }

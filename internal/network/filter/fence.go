@@ -80,7 +80,8 @@ func (f *Fence) apply(networks []layout.Network) error {
 		if deleteTable(c, f.sets.table); len(networks) == 0 {
 			return nil
 		}
-		return errors.Join(f.sets.addRules(c, layout.FloatingIPs(networks)), f.sets.setLease(c, f.lease, now), f.sets.setExemptions(c, exempt, now))
+		return errors.Join(f.sets.addRules(c, layout.FloatingIPs(networks)), f.sets.setLease(c, f.lease, now),
+			f.sets.setExemptions(c, exempt, now))
 	})
 	if err != nil {
 		return fmt.Errorf("replace nftables table %s: %w", fenceTable, err)
@@ -144,7 +145,10 @@ func (f *Fence) Permit(networks []layout.Network, byMachineID map[string]Permit)
 		}
 		exempt := exemptionsOf(networks, byMachineID)
 		if f.exists && !exempt.equal(f.exempt) {
-			if err := f.commit(func(c *nftables.Conn, now time.Duration) error { return f.sets.setExemptions(c, exempt, now) }); err != nil {
+			if err := f.commit(func(c *nftables.Conn, now time.Duration) error {
+				return f.sets.setExemptions(c, exempt,
+					now)
+			}); err != nil {
 				return fmt.Errorf("update permits in nftables table %s: %w", fenceTable, err)
 			}
 		}

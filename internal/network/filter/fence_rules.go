@@ -96,7 +96,8 @@ func (s fenceSets) setLease(c *nftables.Conn, until, now time.Duration) error {
 }
 
 func (s fenceSets) setExemptions(c *nftables.Conn, e exemptions, now time.Duration) error {
-	return errors.Join(replaceElements(c, s.links, e.links, now), replaceElements(c, s.v4, e.floatingIPs, now), replaceElements(c, s.v6, e.floatingIPs, now))
+	return errors.Join(replaceElements(c, s.links, e.links, now), replaceElements(c, s.v4, e.floatingIPs, now),
+		replaceElements(c, s.v6, e.floatingIPs, now))
 }
 
 // replaceElements replaces all elements of a set. Not all kernels update the timeout of an existing
@@ -161,7 +162,10 @@ func (s fenceSets) leaseExpired() exprs {
 // valid, a guest's frame costs one comparison and one set lookup in each direction.
 func (s fenceSets) addLinkRules(c *nftables.Conn) {
 	unpermitted := func(device expr.MetaKey) exprs {
-		return exprs{&expr.Meta{Key: device, Register: 1}, &expr.Lookup{SourceRegister: 1, SetName: s.links.Name, SetID: s.links.ID, Invert: true}}
+		return exprs{
+			&expr.Meta{Key: device, Register: 1},
+			&expr.Lookup{SourceRegister: 1, SetName: s.links.Name, SetID: s.links.ID, Invert: true},
+		}
 	}
 	s.chain(c, "from_guests", nftables.ChainHookPrerouting).add(join(from(taps), s.leaseExpired(), unpermitted(expr.MetaKeyIIFNAME), drop))
 	s.chain(c, "to_guests", nftables.ChainHookPostrouting).add(join(to(taps), s.leaseExpired(), unpermitted(expr.MetaKeyOIFNAME), drop))

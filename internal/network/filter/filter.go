@@ -31,7 +31,9 @@ import (
 const tableName = "argon_networks"
 
 // families lists the nftables address families in which this package has a table.
-var families = []nftables.TableFamily{nftables.TableFamilyBridge, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6, nftables.TableFamilyINet}
+var families = []nftables.TableFamily{
+	nftables.TableFamilyBridge, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6, nftables.TableFamilyINet,
+}
 
 // Device name prefixes.
 const (
@@ -72,7 +74,8 @@ func Apply(networks []layout.Network) error {
 		}
 		dropForgedFrames(c, table[nftables.TableFamilyBridge], networks)
 		protectHost(c, table[nftables.TableFamilyIPv4], networks)
-		if slices.ContainsFunc(networks, layout.Network.HasIPv6) { // Add IPv6 rules only when needed, because this host may have IPv6 disabled.
+		if slices.ContainsFunc(networks, layout.Network.HasIPv6) {
+			// Add IPv6 rules only when needed, because this host may have IPv6 disabled.
 			protectHost(c, table[nftables.TableFamilyIPv6], networks)
 			if err := forwardingRules(c, table[nftables.TableFamilyIPv6], networks); err != nil {
 				return fmt.Errorf("filter: build IPv6 forwarding rules: %w", err)
@@ -332,7 +335,8 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 	// The traffic of a user-mode NIC comes from QEMU's sockets on this host. Like an external host, such
 	// a machine may reach an overlay only through a floating IP.
 	rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "user_mode", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput, Priority: nftables.ChainPriorityFilter,
+		Table: t, Name: "user_mode", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput,
+		Priority: nftables.ChainPriorityFilter,
 	})}.add(
 		join(not(to(bridges)), accept),
 		join(redirected(), accept),
@@ -358,7 +362,8 @@ func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Netw
 		Table: t, Name: "ways", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter,
 	})}
 	out := rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "out", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource,
+		Table: t, Name: "out", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting,
+		Priority: nftables.ChainPriorityNATSource,
 	})}
 	// Bridged traffic also passes through this chain on hosts with br_netfilter enabled.
 	for _, n := range networks {

@@ -225,7 +225,12 @@ func flowKnown(talks *nftables.Set) exprs {
 }
 
 func trackFlow(talks *nftables.Set) exprs {
-	return exprs{&expr.Dynset{SrcRegKey: flowKeyRegister, SetName: talks.Name, SetID: talks.ID, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: udpFlowTimeout}}
+	return exprs{
+		&expr.Dynset{
+			SrcRegKey: flowKeyRegister, SetName: talks.Name, SetID: talks.ID, Operation: unix.NFT_DYNSET_OP_UPDATE,
+			Timeout: udpFlowTimeout,
+		},
+	}
 }
 
 // setBuilder creates the nftables sets in which rules look up values, and accumulates any errors.

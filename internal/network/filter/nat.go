@@ -48,7 +48,8 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 	}
 	arrives.add(
 		join(loadInputDevice, receiver, mapLookup(m.arriving, keyDevice, told), untrack, v.write(told, v.destination), accept),
-		join(loadInputDevice, receiver, v.transport(2), mapLookup(m.arrivingPort, keyDevice, told), untrack, v.write(told, v.destination), accept),
+		join(loadInputDevice, receiver, v.transport(2), mapLookup(m.arrivingPort, keyDevice, told), untrack,
+			v.write(told, v.destination), accept),
 		join(loadRouteDevice, speaks, mapLookup(m.out, keyDevice, told), untrack, accept),
 		join(loadRouteDevice, speaks, v.transport(0), mapLookup(m.outPort, keyDevice, told), untrack, accept),
 	)
@@ -56,7 +57,9 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 		join(untracked(), loadOutputDevice, speaks, mapLookup(m.out, keyDevice, told), v.write(told, v.source), accept),
 		join(untracked(), loadOutputDevice, speaks, v.transport(0), mapLookup(m.outPort, keyDevice, told), v.write(told, v.source), accept),
 	)
-	for name, hook := range map[string]*nftables.ChainHook{"from_inside": nftables.ChainHookPrerouting, "from_host": nftables.ChainHookOutput} {
+	for name, hook := range map[string]*nftables.ChainHook{
+		"from_inside": nftables.ChainHookPrerouting, "from_host": nftables.ChainHookOutput,
+	} {
 		redirect := exprs{&expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(t.Family), RegAddrMin: keyAddress}}
 		chain(name, nat, hook, nftables.ChainPriorityNATDest).add(
 			join(receiver, mapLookup(m.in, keyAddress, keyAddress), redirect),
@@ -94,7 +97,10 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 func dropStaleAdvertisements(ours *nftables.Set) exprs {
 	const receiver, address, kind = unix.NFT_REG32_00, unix.NFT_REG32_04, unix.NFT_REG32_08
 	have := func(from uint32) *expr.Payload {
-		return &expr.Payload{OperationType: expr.PayloadWrite, SourceRegister: from, Base: networkHeader, Offset: ipv6.destination, Len: ipv6.size}
+		return &expr.Payload{
+			OperationType: expr.PayloadWrite, SourceRegister: from, Base: networkHeader, Offset: ipv6.destination,
+			Len: ipv6.size,
+		}
 	}
 	return join(protocol(icmp6), icmp6Type(neighbourAdvertisement), ndpTargetIn(ours), exprs{
 		packetField{networkHeader, ipv6.destination, ipv6.size}.load(receiver), ndpTarget.load(address),
@@ -144,7 +150,10 @@ func (v ipVersion) floatingIPs(list []layout.FloatingIP) (own []layout.FloatingI
 // setOf adds an nftables set with one address for each floating IP in list. The callback argument
 // selects which address to add: either the floating IP itself, or the address of the machine that
 // it forwards to.
-func setOf(c *nftables.Conn, t *nftables.Table, v ipVersion, name string, list []layout.FloatingIP, end func(layout.FloatingIP) netip.Addr) (*nftables.Set, error) {
+func setOf(
+	c *nftables.Conn, t *nftables.Table, v ipVersion, name string, list []layout.FloatingIP,
+	end func(layout.FloatingIP) netip.Addr,
+) (*nftables.Set, error) {
 	set := &nftables.Set{Table: t, Name: name, KeyType: v.address}
 	var all []nftables.SetElement
 	for _, a := range v.floatingIPs(list) {
@@ -166,7 +175,10 @@ type natMaps struct{ in, inPort, arriving, arrivingPort, out, outPort, ours *nft
 func newNATMaps(c *nftables.Conn, t *nftables.Table, v ipVersion, list []layout.FloatingIP) (natMaps, error) {
 	ours, err := setOf(c, t, v, "addresses", list, externalIP)
 	of := func(name string, key ...nftables.SetDatatype) *nftables.Set {
-		return &nftables.Set{Table: t, Name: name, IsMap: true, Concatenation: len(key) > 1, KeyType: nftables.MustConcatSetType(key...), DataType: v.address}
+		return &nftables.Set{
+			Table: t, Name: name, IsMap: true, Concatenation: len(key) > 1, KeyType: nftables.MustConcatSetType(key...),
+			DataType: v.address,
+		}
 	}
 	m := natMaps{
 		ours:         ours,

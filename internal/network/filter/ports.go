@@ -28,7 +28,11 @@ func markPortTraffic(c *nftables.Conn) error {
 	deleteTable(c, t)
 	c.AddTable(t)
 	chain := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) rules {
-		return rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: &priority})}
+		return rules{
+			c, t, c.AddChain(&nftables.Chain{
+				Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: &priority,
+			}),
+		}
 	}
 	const beforeFilter, afterReversePathFilter = -10, 200
 	chain("transparent", nftables.ChainHookOutput, beforeFilter).add(join(to(bridges), marked(layout.MarkTransparent), exprs{
@@ -43,7 +47,8 @@ func markPortTraffic(c *nftables.Conn) error {
 	}
 	// The packets of a machine with a floating IP bypass connection tracking.
 	divert.add(join(from(bridges), untracked(), socketMarked(layout.MarkTransparent), setMark(layout.MarkDiverted)))
-	chain("published", nftables.ChainHookInput, beforeFilter).add(join(from(bridges), socketMarked(layout.MarkPublished), setMark(layout.MarkPublished)))
+	chain("published", nftables.ChainHookInput, beforeFilter).
+		add(join(from(bridges), socketMarked(layout.MarkPublished), setMark(layout.MarkPublished)))
 	if err := c.Flush(); !errors.Is(err, unix.ENOENT) {
 		return err
 	}

@@ -74,7 +74,8 @@ func matchEndpoints(c *nftables.Conn, t *nftables.Table, name string, addresses 
 func dropForgedFrames(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	groupBit := []byte{1, 0, 0, 0, 0, 0}
 	multicast := join(masked(linkHeader, 0, groupBit), exprs{equals(groupBit)})
-	in, out := bridgeChain(c, t, "from_vxlan", nftables.ChainHookPrerouting), bridgeChain(c, t, "from_host_to_vxlan", nftables.ChainHookOutput)
+	in, out := bridgeChain(c, t, "from_vxlan", nftables.ChainHookPrerouting),
+		bridgeChain(c, t, "from_host_to_vxlan", nftables.ChainHookOutput)
 	for _, n := range networks {
 		if n.Learning || n.VLAN != 0 { // The uplink of a VLAN is named like a VXLAN device.
 			in.add(join(from(n.Tunnel()+"\x00"), accept))

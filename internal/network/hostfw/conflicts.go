@@ -62,7 +62,9 @@ func addConflict(list []*argonv1.HostFirewallConflict, c *argonv1.HostFirewallCo
 }
 
 func newConflict(chain *nftables.Chain, p probe) *argonv1.HostFirewallConflict {
-	c := &argonv1.HostFirewallConflict{Traffic: p.traffic, Chain: familyName(chain.Table.Family) + " " + chain.Table.Name + " " + chain.Name}
+	c := &argonv1.HostFirewallConflict{
+		Traffic: p.traffic, Chain: familyName(chain.Table.Family) + " " + chain.Table.Name + " " + chain.Name,
+	}
 	switch {
 	case chain.Table.Name != firewalldTable:
 		c.Command = fmt.Sprintf("nft 'insert rule %s %s accept'", c.GetChain(), p.allow)

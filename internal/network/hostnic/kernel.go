@@ -75,7 +75,8 @@ func (k kernel) config(l netlink.Link) (c Config, err error) {
 			if vip.Is(a) {
 				continue // The console IP follows its subnet at the next renewal.
 			}
-			if a.Scope != unix.RT_SCOPE_LINK && a.Flags&unix.IFA_F_TEMPORARY == 0 || family == netlink.FAMILY_V4 { // each device has its own link-local and temporary addresses
+			if a.Scope != unix.RT_SCOPE_LINK && a.Flags&unix.IFA_F_TEMPORARY == 0 || family == netlink.FAMILY_V4 {
+				// each device has its own link-local and temporary addresses
 				c.Addresses = append(c.Addresses, a)
 			}
 		}

@@ -23,7 +23,8 @@ func ChangedBy(list []Network, serverID string, was, is *argonv1.Machine) bool {
 			return slices.ContainsFunc(list, func(n Network) bool { return n.ID == i.GetNetworkId() })
 		})
 	}
-	return (near(was) || near(is)) && (!proto.Equal(networkFields(was), networkFields(is)) || preservesClientIP(was) != preservesClientIP(is))
+	return (near(was) || near(is)) &&
+		(!proto.Equal(networkFields(was), networkFields(is)) || preservesClientIP(was) != preservesClientIP(is))
 }
 
 // ChangedByServer reports whether a change to a server's record may affect the networks. Only the
@@ -47,11 +48,15 @@ func networkFields(m *argonv1.Machine) *argonv1.Machine {
 	return &argonv1.Machine{
 		Meta: &argonv1.Meta{Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels()},
 		Spec: &argonv1.MachineSpec{
-			Networks: m.GetSpec().GetNetworks(), BootUrl: m.GetSpec().GetBootUrl(), Limits: &argonv1.Limits{NetworkBytesPerSecond: m.GetSpec().GetLimits().GetNetworkBytesPerSecond()},
+			Networks: m.GetSpec().GetNetworks(), BootUrl: m.GetSpec().GetBootUrl(),
+			Limits:    &argonv1.Limits{NetworkBytesPerSecond: m.GetSpec().GetLimits().GetNetworkBytesPerSecond()},
 			Container: &argonv1.Container{DnsServers: m.GetSpec().GetContainer().GetDnsServers()},
 		},
 		InstanceOf: &argonv1.InstanceOf{Withdrawn: m.GetInstanceOf().GetWithdrawn()},
-		Assignment: &argonv1.Assignment{ServerId: a.GetServerId(), Epoch: a.GetEpoch(), Migration: &argonv1.Migration{Id: a.GetMigration().GetId(), ToServerId: a.GetMigration().GetToServerId()}},
+		Assignment: &argonv1.Assignment{
+			ServerId: a.GetServerId(), Epoch: a.GetEpoch(),
+			Migration: &argonv1.Migration{Id: a.GetMigration().GetId(), ToServerId: a.GetMigration().GetToServerId()},
+		},
 	}
 }
 

@@ -36,7 +36,10 @@ func exceptions(nic *argonv1.NetworkInterface) *Exceptions {
 	if !record.HasExtraAddresses(nic) && len(nic.GetTrunkVlans()) == 0 {
 		return nil
 	}
-	return &Exceptions{IPs: record.AllowedIPs(nic), MACs: nic.GetAllowedMacs(), AnyAddress: nic.GetNoAntiSpoofing(), VLANs: nic.GetTrunkVlans()}
+	return &Exceptions{
+		IPs: record.AllowedIPs(nic), MACs: nic.GetAllowedMacs(), AnyAddress: nic.GetNoAntiSpoofing(),
+		VLANs: nic.GetTrunkVlans(),
+	}
 }
 
 // learns returns the value of Network.Learning.

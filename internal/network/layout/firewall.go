@@ -50,7 +50,8 @@ func rules(st *catalog.State, serverID, networkID string) (list []Rule) {
 
 func sortedRules(st *catalog.State, networkID string) []*catalogv1.FirewallRule {
 	return slices.SortedFunc(st.RulesFor(networkID), func(a, b *catalogv1.FirewallRule) int {
-		return cmp.Or(cmp.Compare(a.GetSpec().GetPriority(), b.GetSpec().GetPriority()), cmp.Compare(a.GetMeta().GetId(), b.GetMeta().GetId()))
+		return cmp.Or(cmp.Compare(a.GetSpec().GetPriority(), b.GetSpec().GetPriority()),
+			cmp.Compare(a.GetMeta().GetId(), b.GetMeta().GetId()))
 	})
 }
 

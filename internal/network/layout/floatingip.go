@@ -66,7 +66,8 @@ func addFloatingIPs(st *catalog.State, serverID string, list []Network) {
 					continue
 				}
 				one := FloatingIP{
-					Name: a.GetMeta().GetName(), IP: ip, Bridge: bridge, Machine: m.GetMeta().GetId(), To: own, Tap: TapName(m.GetMeta().GetId(), i.GetMac()),
+					Name: a.GetMeta().GetName(), IP: ip, Bridge: bridge, Machine: m.GetMeta().GetId(), To: own,
+					Tap:      TapName(m.GetMeta().GetId(), i.GetMac()),
 					Incoming: comes, OutgoingMigration: leaves, Epoch: m.GetAssignment().GetEpoch(),
 					Router: routerOf(st.Networks.Get(a.GetSpec().GetNetworkId())),
 				}

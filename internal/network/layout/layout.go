@@ -229,7 +229,8 @@ func otherServers(st *catalog.State, serverID string) (list []netip.Addr) {
 func network(st *catalog.State, serverID string, n *catalogv1.Network) Network {
 	o := n.GetSpec().GetOverlay()
 	is := Network{
-		ID: n.GetMeta().GetId(), Name: n.GetMeta().GetName(), Number: n.GetVni(), LAN: lanDevice(n), VLAN: n.GetSpec().GetBridged().GetVlan(), Subnets: record.Subnets(n),
+		ID: n.GetMeta().GetId(), Name: n.GetMeta().GetName(), Number: n.GetVni(), LAN: lanDevice(n),
+		VLAN: n.GetSpec().GetBridged().GetVlan(), Subnets: record.Subnets(n),
 		Project:  n.GetMeta().GetProject(),
 		Isolated: o.GetIsolated(), NAT: o != nil && !o.GetNoNat() && !o.GetIsolated(),
 		Encrypted: o.GetEncrypted(), Peers: peers(st, serverID, n), CustomMTU: int(o.GetMtu()), Learning: learns(st, n),
@@ -276,7 +277,10 @@ func addresses(i *argonv1.NetworkInterface) (list []netip.Addr) {
 }
 
 func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.NetworkInterface) Member {
-	is := Member{Machine: m.GetMeta().GetName(), App: m.GetInstanceOf().GetApp(), MAC: i.GetMac(), Addresses: addresses(i), Rate: m.GetSpec().GetLimits().GetNetworkBytesPerSecond()}
+	is := Member{
+		Machine: m.GetMeta().GetName(), App: m.GetInstanceOf().GetApp(), MAC: i.GetMac(), Addresses: addresses(i),
+		Rate: m.GetSpec().GetLimits().GetNetworkBytesPerSecond(),
+	}
 	is.Aliases, is.HideIPv6 = i.GetAliases(), is.App != "" && !i.GetDnsIpv6()
 	on := m.GetAssignment().GetServerId()
 	if onServer(m, serverID) {

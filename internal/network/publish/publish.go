@@ -148,7 +148,8 @@ func Publications(st *catalog.State) []network.Publication {
 // starting reports whether an app instance is expected to accept connections soon.
 func starting(m *argonv1.Machine) bool {
 	s := m.GetStatus()
-	failed := s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil || s.GetUnhealthy() && s.GetReason() != ""
+	failed := s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil ||
+		s.GetUnhealthy() && s.GetReason() != ""
 	return record.IsContainer(m) && record.ToRun(m) && m.GetAssignment().GetServerId() != "" && !record.Healthy(m) && !failed
 }
 
@@ -169,7 +170,10 @@ type Closed struct {
 // NewClosed returns an empty list of ports that cannot be opened. The server callback returns this
 // server's name.
 func NewClosed(server func() string, events *catalog.EventQueue) *Closed {
-	return &Closed{server: server, events: events, failures: map[string]int{}, ports: map[string]*argonv1.ClosedPort{}, changed: make(chan struct{}, 1)}
+	return &Closed{
+		server: server, events: events, failures: map[string]int{}, ports: map[string]*argonv1.ClosedPort{},
+		changed: make(chan struct{}, 1),
+	}
 }
 
 // Changed returns a channel that is signalled when the list changes.
@@ -183,8 +187,10 @@ func (c *Closed) Busy(p network.Publication, err error) {
 	}
 	server := c.server()
 	e := &argonv1.Event{
-		Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "machine", SubjectId: p.Target.MachineID, SubjectName: p.Machine, Project: p.Project,
-		Reason: "port-busy", Message: fmt.Sprintf("cannot open port %s on server %s: %v; retrying", record.FormatPort(uint32(p.Port), p.Target.UDP), server, err),
+		Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "machine", SubjectId: p.Target.MachineID,
+		SubjectName: p.Machine, Project: p.Project,
+		Reason: "port-busy", Message: fmt.Sprintf("cannot open port %s on server %s: %v; retrying",
+			record.FormatPort(uint32(p.Port), p.Target.UDP), server, err),
 	}
 	if err == nil {
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "port-opened"

@@ -109,7 +109,9 @@ func clusterAdmins(st *catalog.State) (admins []*argonv1.User) {
 }
 
 func errLastAdmin(u *argonv1.User) error {
-	return resource.Errorf(resource.ReasonInUse, "%s is the last cluster admin: make another user a cluster admin first", resource.Object{Kind: catalog.KindUser, Name: u.GetMeta().GetName()})
+	return resource.Errorf(resource.ReasonInUse,
+		"%s is the last cluster admin: make another user a cluster admin first",
+		resource.Object{Kind: catalog.KindUser, Name: u.GetMeta().GetName()})
 }
 
 // distinct removes repeated elements and keeps the order of the rest.

@@ -69,16 +69,21 @@ func planProject(st *catalog.State, txn *catalog.Txn, old, p *argonv1.Project) e
 		case !ok:
 			return resource.NotFound(catalog.KindNetwork, key)
 		case n.GetSpec().GetBridged() == nil || keyOf(p) == "":
-			return resource.Invalidf("%s: cannot share network %s: only the default project's bridged networks can be shared, with other projects", is, key)
-		case catalog.NamedIn(&st.Networks, keyOf(p), n.GetMeta().GetName()) != nil, n.GetMeta().GetName() == record.DefaultNetwork && old == nil:
-			return resource.Errorf(resource.ReasonExists, "%s has its own network named %s: rename one of the two networks", is, n.GetMeta().GetName())
+			return resource.Invalidf("%s: cannot share network %s: only the default project's bridged networks can be shared, with other projects",
+				is, key)
+		case catalog.NamedIn(&st.Networks, keyOf(p), n.GetMeta().GetName()) != nil,
+			n.GetMeta().GetName() == record.DefaultNetwork && old == nil:
+			return resource.Errorf(resource.ReasonExists,
+				"%s has its own network named %s: rename one of the two networks", is, n.GetMeta().GetName())
 		}
 		spec.NetworkIds[i] = n.GetMeta().GetId()
 		txn.Touch(n) // conflicts with a concurrent removal
 	}
 	for _, id := range old.GetSpec().GetNetworkIds() {
 		if !slices.Contains(spec.GetNetworkIds(), id) && tenancy.UsesNetwork(st.In(keyOf(p)), id) {
-			return resource.Errorf(resource.ReasonInUse, "%s still has workloads or floating IPs in network %s: remove them first", is, st.Networks.Get(id).GetMeta().GetName())
+			return resource.Errorf(resource.ReasonInUse,
+				"%s still has workloads or floating IPs in network %s: remove them first",
+				is, st.Networks.Get(id).GetMeta().GetName())
 		}
 	}
 	spec.HostAccess, spec.NetworkIds = distinct(spec.GetHostAccess()), distinct(spec.GetNetworkIds())
@@ -127,7 +132,8 @@ func (s Service) SetProject(ctx context.Context, req *argonv1.SetProjectRequest)
 			return resource.NotFound(catalog.KindProject, req.GetName())
 		}
 		p := proto.CloneOf(old)
-		if err := cmp.Or(resource.CheckRevision(catalog.KindProject, p.GetMeta(), req), setSpec(catalog.KindProject, p.GetSpec(), req), planProject(st, txn, old, p)); err != nil {
+		if err := cmp.Or(resource.CheckRevision(catalog.KindProject, p.GetMeta(), req),
+			setSpec(catalog.KindProject, p.GetSpec(), req), planProject(st, txn, old, p)); err != nil {
 			return err
 		}
 		if s.Env.SetChangedBy(ctx, st, p.GetMeta()); p.GetMeta().GetRevision() == 0 {
@@ -157,7 +163,8 @@ func (s Service) RemoveProject(ctx context.Context, req *argonv1.RemoveProjectRe
 				return err
 			}
 			if owned := contents(st); len(owned) > 0 {
-				return resource.Errorf(resource.ReasonInUse, "%s is not empty: remove %s first", resource.Object{Kind: catalog.KindProject, Name: name}, strings.Join(owned, "; "))
+				return resource.Errorf(resource.ReasonInUse, "%s is not empty: remove %s first",
+					resource.Object{Kind: catalog.KindProject, Name: name}, strings.Join(owned, "; "))
 			}
 			w := standard.Write{Env: s.Env, State: st, Txn: txn}
 			network := catalog.Named(&st.Networks, record.DefaultNetwork)

@@ -21,7 +21,8 @@ func Provider(ctx context.Context, env *resource.Env) (*authn.Provider, error) {
 		return nil, err
 	}
 	if st.Cluster.GetIdentityProvider() == nil {
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "the cluster has no identity provider: log in with a user name and a password")
+		return nil, resource.Errorf(resource.ReasonUnsuitable,
+			"the cluster has no identity provider: log in with a user name and a password")
 	}
 	clientSecret, err := secrets.OpenInternal(ctx, env.Secrets, st, clientSecretName)
 	if err != nil {
@@ -35,7 +36,9 @@ func Provider(ctx context.Context, env *resource.Env) (*authn.Provider, error) {
 }
 
 // GetIdentityProvider returns the OpenID Connect settings, without the client secret.
-func (s Service) GetIdentityProvider(ctx context.Context, _ *argonv1.GetIdentityProviderRequest) (*argonv1.GetIdentityProviderResponse, error) {
+func (s Service) GetIdentityProvider(
+	ctx context.Context, _ *argonv1.GetIdentityProviderRequest,
+) (*argonv1.GetIdentityProviderResponse, error) {
 	st, err := s.Env.CurrentState(ctx)
 	if err != nil {
 		return nil, err
@@ -45,7 +48,9 @@ func (s Service) GetIdentityProvider(ctx context.Context, _ *argonv1.GetIdentity
 
 // SetIdentityProvider configures or disables OpenID Connect. The users of a previous issuer lose
 // their access.
-func (s Service) SetIdentityProvider(ctx context.Context, req *argonv1.SetIdentityProviderRequest) (*argonv1.SetIdentityProviderResponse, error) {
+func (s Service) SetIdentityProvider(
+	ctx context.Context, req *argonv1.SetIdentityProviderRequest,
+) (*argonv1.SetIdentityProviderResponse, error) {
 	settings := req.GetProvider()
 	if err := checkProvider(ctx, req); err != nil {
 		return nil, err

@@ -101,17 +101,21 @@ func (s Service) RevokeRole(ctx context.Context, req *argonv1.RevokeRoleRequest)
 	return &argonv1.RevokeRoleResponse{}, s.changeRoles(ctx, req, func(roles []*argonv1.RoleBinding) ([]*argonv1.RoleBinding, error) {
 		i := slices.IndexFunc(roles, func(b *argonv1.RoleBinding) bool { return proto.Equal(b, req.GetBinding()) })
 		if i < 0 {
-			return nil, resource.Errorf(resource.ReasonNotFound, "%s has no binding as %s", req.GetUser()+req.GetGroup(), authz.Describe(req.GetBinding())).
+			return nil, resource.Errorf(resource.ReasonNotFound, "%s has no binding as %s",
+				req.GetUser()+req.GetGroup(), authz.Describe(req.GetBinding())).
 				Suggest(resource.Remedy(resource.ActionList, "role", ""))
 		}
 		return slices.Delete(roles, i, i+1), nil
 	})
 }
 
-func (s Service) changeRoles(ctx context.Context, req RoleRequest, change func([]*argonv1.RoleBinding) ([]*argonv1.RoleBinding, error)) error {
+func (s Service) changeRoles(
+	ctx context.Context, req RoleRequest, change func([]*argonv1.RoleBinding) ([]*argonv1.RoleBinding, error),
+) error {
 	_, err := s.update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		if !administers(resource.RightsOf(ctx, st), req.GetBinding()) {
-			return resource.Errorf(resource.ReasonNotAllowed, "granting or revoking the role %s requires the admin role there", authz.Describe(req.GetBinding()))
+			return resource.Errorf(resource.ReasonNotAllowed,
+				"granting or revoking the role %s requires the admin role there", authz.Describe(req.GetBinding()))
 		}
 		sub, err := findSubject(st, req)
 		if err := cmp.Or(err, checkBindings(req.GetBinding())); err != nil {

@@ -56,7 +56,10 @@ func (s Service) CreateUser(ctx context.Context, req *argonv1.CreateUserRequest)
 		if catalog.Named(&st.Users, name) != nil {
 			return resource.AlreadyExists(catalog.KindUser, name)
 		}
-		u := &argonv1.User{Meta: &argonv1.Meta{Name: name}, Spec: cmp.Or(proto.CloneOf(req.GetSpec()), &argonv1.UserSpec{}), PasswordHash: hash}
+		u := &argonv1.User{
+			Meta: &argonv1.Meta{Name: name}, Spec: cmp.Or(proto.CloneOf(req.GetSpec()), &argonv1.UserSpec{}),
+			PasswordHash: hash,
+		}
 		return PlanCreateUser(st, txn, u)
 	})
 	if err != nil {
@@ -146,7 +149,8 @@ func (s Service) RemoveUser(ctx context.Context, req *argonv1.RemoveUserRequest)
 		for c := range st.Clients.Values() {
 			if c.GetUserId() == u.GetMeta().GetId() && c.GetRevoked() == nil {
 				c = proto.CloneOf(c)
-				c.Revoked, c.RevokedBy = timestamppb.New(s.Env.Now()), resource.CallerName(st, s.Env.EntryServer(ctx), resource.CallerFrom(ctx))
+				c.Revoked, c.RevokedBy = timestamppb.New(s.Env.Now()),
+					resource.CallerName(st, s.Env.EntryServer(ctx), resource.CallerFrom(ctx))
 				txn.Put(c)
 			}
 		}

@@ -22,7 +22,10 @@ func osdViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView) 
 			Server: s.GetMeta().GetName(), Store: store.GetMeta().GetName(), Phase: d.GetPhase(),
 			WaitingFor: d.GetWaitingFor(),
 			Disk:       &argonv1.Disk{Name: name, Id: d.GetUuid(), Path: d.GetPath(), Leaving: d.GetLeaving(), Problem: problem},
-			Usage:      &argonv1.DiskUsage{Name: name, TotalBytes: d.GetSizeBytes(), FreeBytes: d.GetSizeBytes() - min(d.GetSizeBytes(), d.GetUsedBytes())},
+			Usage: &argonv1.DiskUsage{
+				Name: name, TotalBytes: d.GetSizeBytes(),
+				FreeBytes: d.GetSizeBytes() - min(d.GetSizeBytes(), d.GetUsedBytes()),
+			},
 		})
 	}
 	return views
@@ -48,7 +51,9 @@ func StoreWarnings(st *catalog.State) (warnings []Warning) {
 	for _, s := range resource.SortedRecords(&st.Stores) {
 		if status := s.GetStatus(); status.GetHealth() > cephrecord.StoreHealthy {
 			health := record.FormatEnum(status.GetHealth())
-			warnings = append(warnings, About("store-"+health, s, record.Hintf("store %s is %s: %s", s.GetMeta().GetName(), health, status.GetDetail())))
+			warnings = append(warnings,
+				About("store-"+health, s, record.Hintf("store %s is %s: %s", s.GetMeta().GetName(), health,
+					status.GetDetail())))
 		}
 	}
 	return warnings

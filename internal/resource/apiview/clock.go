@@ -24,7 +24,8 @@ func clockWarnings(st *catalog.State, servers []*argonv1.Server) (w []Warning) {
 		median := live[len(live)/2]
 		if skew := (offset(s) - offset(median)).Abs(); skew > maxClockSkew {
 			w = append(w, About("clock-skew", s, record.Hintf("the clocks of servers %s and %s differ by %v, which affects "+
-				"certificates, logins and schedules: check their time synchronization", s.GetMeta().GetName(), median.GetMeta().GetName(), skew)))
+				"certificates, logins and schedules: check their time synchronization", s.GetMeta().GetName(),
+				median.GetMeta().GetName(), skew)))
 		}
 	}
 	return w

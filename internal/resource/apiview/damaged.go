@@ -14,8 +14,9 @@ import (
 func damagedWarnings(st *catalog.State) (w []Warning) {
 	for r := range st.Damaged {
 		w = append(w, Warning{
-			Key:  "record-damaged/" + r.Kind + "/" + r.ID,
-			Hint: record.Hint(fmt.Sprintf("catalog record %q is damaged and cannot be changed", r.Kind+"/"+r.ID), resource.Remedy(resource.ActionRestore, "record", "")),
+			Key: "record-damaged/" + r.Kind + "/" + r.ID,
+			Hint: record.Hint(fmt.Sprintf("catalog record %q is damaged and cannot be changed", r.Kind+"/"+r.ID),
+				resource.Remedy(resource.ActionRestore, "record", "")),
 		})
 	}
 	slices.SortFunc(w, func(a, b Warning) int { return strings.Compare(a.GetText(), b.GetText()) })

@@ -34,13 +34,15 @@ func HaStatus(st *catalog.State) *argonv1.HaStatus {
 // running workloads.
 func haWarnings(st *catalog.State) (w []Warning) {
 	if since := st.Cluster.GetHaPaused(); since != nil {
-		text := fmt.Sprintf("high availability has been paused since %s, so no workload fails over", since.AsTime().UTC().Format(time.DateTime+" MST"))
+		text := fmt.Sprintf("high availability has been paused since %s, so no workload fails over",
+			since.AsTime().UTC().Format(time.DateTime+" MST"))
 		w = append(w, Warning{Key: "ha-paused", Hint: record.Hint(text, resource.Remedy(resource.ActionResume, "cluster", ""))})
 	}
 	for _, s := range resource.SortedRecords(&st.Servers) {
 		if names := MayStillRun(st, s); len(names) > 0 {
 			name := s.GetMeta().GetName()
-			text := fmt.Sprintf("server %s is lost and may still be running %s, which cannot fail over", name, describe.Names("workload", names))
+			text := fmt.Sprintf("server %s is lost and may still be running %s, which cannot fail over",
+				name, describe.Names("workload", names))
 			w = append(w, About("server-unfenced", s, record.Hint(text, resource.Remedy(resource.ActionConfirmOff, "server", name))))
 		}
 	}

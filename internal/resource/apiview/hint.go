@@ -18,9 +18,11 @@ func diskProblem(d *argonv1.Disk) *argonv1.Hint {
 	name, problem := record.DiskName(d), d.GetProblem()
 	switch problem {
 	case record.DiskNotFound:
-		return record.Hint(problem, resource.RemedyWith(resource.ActionAddDisk, "disk", name, "missing"), resource.Remedy(resource.ActionRemoveLost, "disk", name))
+		return record.Hint(problem, resource.RemedyWith(resource.ActionAddDisk, "disk", name, "missing"),
+			resource.Remedy(resource.ActionRemoveLost, "disk", name))
 	case record.DiskAdopted:
-		return record.Hint(problem, resource.RemedyWith(resource.ActionAddDisk, "disk", name, "adopted"), resource.Remedy(resource.ActionRemove, "disk", name))
+		return record.Hint(problem, resource.RemedyWith(resource.ActionAddDisk, "disk", name, "adopted"),
+			resource.Remedy(resource.ActionRemove, "disk", name))
 	}
 	return record.Hint(problem)
 }

@@ -31,15 +31,18 @@ func PendingRestart(old, now *argonv1.Machine) []string {
 	var later []string
 	if h := old.GetAssignment().GetActiveHardware(); h != nil { // AsStarted returned a copy in this case, so old can be modified
 		old.Spec.Cpus, old.Spec.MemoryBytes = record.Resized(now)
-		if next := record.HardwareOf(now); next.GetMaxCpus() > max(h.GetCpus(), h.GetMaxCpus()) || next.GetMaxMemoryBytes() > max(h.GetMemoryBytes(), h.GetMaxMemoryBytes()) {
+		if next := record.HardwareOf(now); next.GetMaxCpus() > max(h.GetCpus(), h.GetMaxCpus()) ||
+			next.GetMaxMemoryBytes() > max(h.GetMemoryBytes(), h.GetMaxMemoryBytes()) {
 			later = append(later, "higher hotplug limits")
 		}
 	}
 	if old.GetSpec().GetCpus() != now.GetSpec().GetCpus() {
-		later = append(later, fmt.Sprintf("%s instead of %d", english.Plural(int(now.GetSpec().GetCpus()), "CPU", ""), old.GetSpec().GetCpus()))
+		later = append(later, fmt.Sprintf("%s instead of %d", english.Plural(int(now.GetSpec().GetCpus()), "CPU", ""),
+			old.GetSpec().GetCpus()))
 	}
 	if old.GetSpec().GetMemoryBytes() != now.GetSpec().GetMemoryBytes() {
-		later = append(later, fmt.Sprintf("%s of memory instead of %s", humanize.IBytes(now.GetSpec().GetMemoryBytes()), humanize.IBytes(old.GetSpec().GetMemoryBytes())))
+		later = append(later, fmt.Sprintf("%s of memory instead of %s",
+			humanize.IBytes(now.GetSpec().GetMemoryBytes()), humanize.IBytes(old.GetSpec().GetMemoryBytes())))
 	}
 	switch running, next := record.MachineVersion(old.GetStatus().GetMachineType()), now.GetMachineVersion(); {
 	case running == "" || running == next:

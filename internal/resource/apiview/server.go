@@ -101,8 +101,9 @@ func diskWarnings(st *catalog.State, s *argonv1.Server) (w []Warning) {
 			w = append(w, Warning{Key: "disk-failed/" + id, Hint: record.PrefixHint(which+" is not used: ", diskProblem(d))})
 		case grows && days < diskFullWarningDays:
 			w = append(w, Warning{
-				Key:  "disk-filling/" + id,
-				Hint: record.Hint(fmt.Sprintf("%s will be full within %s at the current rate", which, english.Plural(int(days)+1, "day", "")), resource.Remedy(resource.ActionList, "disk", "")),
+				Key: "disk-filling/" + id,
+				Hint: record.Hint(fmt.Sprintf("%s will be full within %s at the current rate",
+					which, english.Plural(int(days)+1, "day", "")), resource.Remedy(resource.ActionList, "disk", "")),
 			})
 		}
 	}
@@ -121,7 +122,8 @@ func shutdownWaits(st *catalog.State, s *argonv1.Server) (waits []string) {
 	}
 	for _, v := range resource.SortByName(st.VolumesOn(id)) {
 		if resource.IsConnected(st, v) && v.GetAttachment().GetServerId() == id && !drain.GetAllowDowntime() {
-			waits = append(waits, fmt.Sprintf("volume %s is in use on this server by an NBD client, an export or an import", record.QualifiedName(v)))
+			waits = append(waits, fmt.Sprintf("volume %s is in use on this server by an NBD client, an export or an import",
+				record.QualifiedName(v)))
 		}
 	}
 	return waits
@@ -148,7 +150,8 @@ func DrainBlockers(st *catalog.State, s *argonv1.Server) []*argonv1.Hint {
 	for _, v := range resource.SortByName(st.VolumesOn(id)) {
 		for _, r := range v.GetReplicas() {
 			if r.GetServerId() == id {
-				left = append(left, record.PrefixHint(fmt.Sprintf("replica of volume %s ", record.QualifiedName(v)), replicaWaits(st, v, r)))
+				left = append(left, record.PrefixHint(fmt.Sprintf("replica of volume %s ", record.QualifiedName(v)),
+					replicaWaits(st, v, r)))
 			}
 		}
 	}
@@ -201,7 +204,8 @@ func replicaWaits(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) *arg
 	case len(copying) > 0:
 		return record.Hint("is waiting for the new replica on " + strings.Join(copying, ", "))
 	}
-	return record.Hint("is waiting for a server with capacity for a replacement", resource.RemedyWith(resource.ActionUpdate, "volume", record.QualifiedName(v), "fewer-replicas"))
+	return record.Hint("is waiting for a server with capacity for a replacement",
+		resource.RemedyWith(resource.ActionUpdate, "volume", record.QualifiedName(v), "fewer-replicas"))
 }
 
 // RemovalRisks lists the consequences of forcibly removing a server.

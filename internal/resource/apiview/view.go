@@ -126,7 +126,8 @@ func Volume(st *catalog.State, v *argonv1.Volume) *argonv1.VolumeView {
 		advice = record.Hint(reason)
 	}
 	view := &argonv1.VolumeView{
-		Volume: v, Status: st.VolumeStatus.Get(v.GetMeta().GetId()), Health: health, Advice: advice.GetText(), Hints: resource.Actionable(advice),
+		Volume: v, Status: st.VolumeStatus.Get(v.GetMeta().GetId()), Health: health, Advice: advice.GetText(),
+		Hints:    resource.Actionable(advice),
 		Activity: activity(st, v), Base: baseName(st, v.GetBase()), Clones: resource.NamesOf(lineage.Clones(st, v.GetMeta().GetId(), 0)),
 	}
 	for _, r := range v.GetReplicas() {
@@ -171,7 +172,8 @@ func processorWarnings(st *catalog.State, hosts []*argonv1.Server) []*argonv1.Hi
 	}
 	if set != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		if older := below(set); older != "" {
-			return []*argonv1.Hint{record.Hint(fmt.Sprintf("machines cannot boot on server %s, whose CPUs are below level %s", older, record.FormatEnum(set)),
+			return []*argonv1.Hint{record.Hint(fmt.Sprintf("machines cannot boot on server %s, whose CPUs are below level %s",
+				older, record.FormatEnum(set)),
 				resource.RemedyWith(resource.ActionSetCPULevel, "cluster", "", "auto"))}
 		}
 		return nil
@@ -218,7 +220,8 @@ func closedPorts(st *catalog.State, m *argonv1.Machine) []string {
 				return p.GetClusterPort() == c.GetPort() && p.GetUdp() == c.GetUdp()
 			})
 			if published && c.GetMachineId() == m.GetMeta().GetId() && placement.Alive(st, s.GetMeta().GetId()) {
-				w = append(w, fmt.Sprintf("port %s on server %s: %s", record.FormatPort(c.GetPort(), c.GetUdp()), s.GetMeta().GetName(), c.GetReason()))
+				w = append(w, fmt.Sprintf("port %s on server %s: %s",
+					record.FormatPort(c.GetPort(), c.GetUdp()), s.GetMeta().GetName(), c.GetReason()))
 			}
 		}
 	}

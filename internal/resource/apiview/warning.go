@@ -55,7 +55,9 @@ func Warnings(st *catalog.State) []Warning {
 	for _, s := range servers {
 		w = append(w, diskWarnings(st, s)...)
 		if why := s.GetDirectoryProblem(); why != "" {
-			w = append(w, About("directory-full", s, record.Hintf("on server %s %s: the catalog is using its reserved space: free some space there", s.GetMeta().GetName(), why)))
+			w = append(w, About("directory-full", s,
+				record.Hintf("on server %s %s: the catalog is using its reserved space: free some space there",
+					s.GetMeta().GetName(), why)))
 		}
 	}
 	hosts := kvmHosts(servers)
@@ -94,7 +96,8 @@ func withProject(subject record.Named, w []Warning) []Warning {
 // downWarnings returns one warning for all servers that are down.
 func downWarnings(st *catalog.State, servers []*argonv1.Server) []Warning {
 	down := func(names ...string) *argonv1.Hint {
-		return record.Hint(fmt.Sprintf("server %s is down", strings.Join(names, ", ")), resource.Remedy(resource.ActionRemoveLost, "server", ""))
+		return record.Hint(fmt.Sprintf("server %s is down", strings.Join(names, ", ")),
+			resource.Remedy(resource.ActionRemoveLost, "server", ""))
 	}
 	var names []string
 	var parts []Warning
@@ -122,12 +125,18 @@ func redundancyWarnings(servers []*argonv1.Server) (w []Warning) {
 	}
 	switch {
 	case len(servers) < 3 && len(voters) > 0:
-		w = Keyed("too-few-voters", record.Hintf("the loss of server %s stops the cluster until it returns: add a third server or witness", strings.Join(voters, " or ")))
+		w = Keyed("too-few-voters",
+			record.Hintf("the loss of server %s stops the cluster until it returns: add a third server or witness",
+				strings.Join(voters, " or ")))
 	case len(voters) < 3:
-		w = Keyed("too-few-voters", record.Hintf("only %d of %d servers are voters, so the loss of %s stops the cluster: three running servers need the vote role", len(voters), len(servers), strings.Join(voters, " or ")))
+		w = Keyed("too-few-voters",
+			record.Hintf("only %d of %d servers are voters, so the loss of %s stops the cluster: three running servers need the vote role",
+				len(voters), len(servers), strings.Join(voters, " or ")))
 	}
 	if hosts == 1 {
-		w = append(w, Warning{Key: "no-failover", Hint: record.Hint("only one server can run machines: they cannot fail over if it is lost")})
+		w = append(w, Warning{
+			Key: "no-failover", Hint: record.Hint("only one server can run machines: they cannot fail over if it is lost"),
+		})
 	}
 	return w
 }
@@ -137,7 +146,8 @@ func volumeWarnings(st *catalog.State, v *argonv1.Volume) (w []Warning) {
 	// The volumes in a Ceph store share its health, for which one warning is enough.
 	if health, advice := store.Health(st, v); (health == degraded || health == unavailable) && !record.External(v) {
 		condition := record.FormatEnum(health)
-		w = append(w, About("volume-"+condition, v, record.PrefixHint(fmt.Sprintf("volume %s is %s: ", v.GetMeta().GetName(), condition), advice)))
+		w = append(w, About("volume-"+condition, v,
+			record.PrefixHint(fmt.Sprintf("volume %s is %s: ", v.GetMeta().GetName(), condition), advice)))
 	}
 	for _, h := range store.Warnings(st, v) {
 		w = append(w, About("volume-storage", v, h))
@@ -171,7 +181,9 @@ func missingFeatureWarnings(s *argonv1.Server) (w []Warning) {
 		w = append(w, About("host-firewall", s, record.Hint(record.DescribeFirewallConflict(s, c))))
 	}
 	if why := s.GetNoOutboundReason(); why != "" && !s.GetWitness() {
-		w = append(w, About("no-outbound-access", s, record.Hintf("machines on server %s have no outbound network access: loopback cannot be blocked for them: %s", name, why)))
+		w = append(w, About("no-outbound-access", s,
+			record.Hintf("machines on server %s have no outbound network access: loopback cannot be blocked for them: %s",
+				name, why)))
 	}
 	return w
 }

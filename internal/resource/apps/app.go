@@ -92,7 +92,8 @@ func (s Service) SetApp(ctx context.Context, req *argonv1.SetAppRequest) (*argon
 // PlanUpdate validates a change and applies it to app, which must be a copy of the app's record.
 func (s Service) PlanUpdate(st *catalog.State, app *argonv1.App, req *argonv1.SetAppRequest) error {
 	resource.SetProtection(app.GetMeta(), req.DeletionProtection)
-	if err := resource.SetLabels(record.AppNoun(app), app.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil || req.GetSpec() == nil {
+	if err := resource.SetLabels(record.AppNoun(app), app.GetMeta(), req.GetLabels(),
+		req.GetRemoveLabels()); err != nil || req.GetSpec() == nil {
 		return err
 	}
 	if err := checkVolumeChanges(st, app, req.GetSpec()); err != nil {
@@ -111,11 +112,14 @@ func (s Service) RollBackApp(ctx context.Context, req *argonv1.RollBackAppReques
 		if to := req.GetTo(); to != 0 {
 			i = slices.IndexFunc(app.GetHistory(), func(r *argonv1.AppRevision) bool { return r.GetRevision() == to })
 		} else if i < 0 && len(app.GetHistory()) > 0 {
-			return resource.Errorf(resource.ReasonUnsuitable, "all earlier revisions of %s failed, so the target revision must be specified", resource.Object{Kind: "app", Name: req.GetName()}).
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"all earlier revisions of %s failed, so the target revision must be specified",
+				resource.Object{Kind: "app", Name: req.GetName()}).
 				Suggest(resource.Remedy(resource.ActionListRevisions, "app", req.GetName()))
 		}
 		if i < 0 {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s has no such revision to roll back to", resource.Object{Kind: "app", Name: req.GetName()}).
+			return resource.Errorf(resource.ReasonUnsuitable, "%s has no such revision to roll back to",
+				resource.Object{Kind: "app", Name: req.GetName()}).
 				Suggest(resource.Remedy(resource.ActionListRevisions, "app", req.GetName()))
 		}
 		return rollBackTo(st, app, app.GetHistory()[i].GetSpec(), timestamppb.New(s.Env.Now()))
@@ -134,7 +138,8 @@ func applySpec(st *catalog.State, app *argonv1.App, spec *argonv1.AppSpec, now *
 		return err
 	}
 	if app.GetSpec().GetSingleton() && !old.GetSingleton() {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s cannot become a singleton, because an instance on a disconnected server would keep running: remove the app and create it again",
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s cannot become a singleton, because an instance on a disconnected server would keep running: remove the app and create it again",
 			resource.Object{Kind: "app", Name: app.GetMeta().GetName()})
 	}
 	// Scaling an app must not roll out a version of a secret from which the app was rolled back.
@@ -233,7 +238,9 @@ func (s Service) RestartApp(ctx context.Context, req *argonv1.RestartAppRequest)
 }
 
 // change updates an app's record and returns the updated app in its API form.
-func (s Service) change(ctx context.Context, req resource.RecordRequest, change func(*catalog.State, *argonv1.App) error) (*argonv1.AppView, error) {
+func (s Service) change(
+	ctx context.Context, req resource.RecordRequest, change func(*catalog.State, *argonv1.App) error,
+) (*argonv1.AppView, error) {
 	return s.write(ctx, req.GetName(), func(st *catalog.State, txn *catalog.Txn) error {
 		old, err := appOf(st, req)
 		if err != nil {
@@ -323,7 +330,9 @@ func (s Service) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (
 
 // Remove is like RemoveApp, but also removes the app of a share. It first calls check, in the same
 // transaction, and fails if check does.
-func (s Service) Remove(ctx context.Context, req *argonv1.RemoveAppRequest, check func(*catalog.State, *argonv1.App) error) (*argonv1.RemoveAppResponse, error) {
+func (s Service) Remove(
+	ctx context.Context, req *argonv1.RemoveAppRequest, check func(*catalog.State, *argonv1.App) error,
+) (*argonv1.RemoveAppResponse, error) {
 	var id string
 	var kept []string
 	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -349,12 +358,14 @@ func (s Service) Remove(ctx context.Context, req *argonv1.RemoveAppRequest, chec
 		if app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 			return nil // removal is already in progress; wait for it
 		}
-		if err := cmp.Or(resource.CheckRevision(resourceOf(app).Kind, app.GetMeta(), req), resource.CheckUnprotected(resourceOf(app).Kind, app.GetMeta())); err != nil {
+		if err := cmp.Or(resource.CheckRevision(resourceOf(app).Kind, app.GetMeta(), req),
+			resource.CheckUnprotected(resourceOf(app).Kind, app.GetMeta())); err != nil {
 			return err
 		}
 		over := app.GetRunEnded() != nil && app.GetSpec().GetJob().GetSchedule() == ""
 		if app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !over && !req.GetForce() {
-			return resource.Errorf(resource.ReasonRunning, "%s is running: stop it first, or remove it with --force", resource.Object{Kind: "app", Name: req.GetName()})
+			return resource.Errorf(resource.ReasonRunning, "%s is running: stop it first, or remove it with --force",
+				resource.Object{Kind: "app", Name: req.GetName()})
 		}
 		if err := resource.CheckLosses(resource.Object{Kind: "app", Name: req.GetName()}, req, appLosses(ctx, s.Env, st, app)); err != nil {
 			return err

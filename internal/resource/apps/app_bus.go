@@ -37,7 +37,8 @@ func appBus(_ *catalog.State, app *argonv1.App) error {
 	}
 	is.Kind = "bus"
 	switch {
-	case c.GetImageId() != "" || c.GetMessagingGroup() != "" || len(s.GetAllowMessaging()) > 0 || len(c.GetSecrets()) > 0 || len(s.GetTemplate().GetPorts()) > 0 || len(s.GetTemplate().GetNetworks()) > 0:
+	case c.GetImageId() != "" || c.GetMessagingGroup() != "" || len(s.GetAllowMessaging()) > 0 ||
+		len(c.GetSecrets()) > 0 || len(s.GetTemplate().GetPorts()) > 0 || len(s.GetTemplate().GetNetworks()) > 0:
 		return resource.Invalidf("%s: a message bus is built in and cannot have an image, secrets, networks or ports", is)
 	case s.GetJob() != nil || s.GetEverywhere() || s.GetInstances() > 1:
 		return resource.Invalidf("%s: a message bus has exactly one instance: create another bus for more capacity", is)

@@ -12,7 +12,9 @@ import (
 // SignAppCertificate signs a certificate for an app instance's public key. A confined server may
 // call it only for instances that are assigned to that server. The RPC's declared permission
 // enforces this.
-func (s Service) SignAppCertificate(_ context.Context, req *argonv1.SignAppCertificateRequest) (*argonv1.SignAppCertificateResponse, error) {
+func (s Service) SignAppCertificate(
+	_ context.Context, req *argonv1.SignAppCertificateRequest,
+) (*argonv1.SignAppCertificateResponse, error) {
 	id := req.GetMachineId()
 	if s.Env.View.State().Machines.Get(id).GetInstanceOf() == nil {
 		return nil, resource.Errorf(resource.ReasonNotFound, "sign certificate: %.40q is not an app instance", id)

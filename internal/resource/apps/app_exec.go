@@ -38,14 +38,18 @@ func (s Service) ExecInApp(ctx context.Context, stream execStream) error {
 		return err
 	}
 	if tenancy.IsBuiltIn(m.GetSpec()) && !resource.IsClusterAdmin(ctx, s.Env.CachedState(ctx)) {
-		return resource.Errorf(resource.ReasonNotAllowed, "%s is part of Argon and has access to its server: only a cluster admin may run commands in it", start.GetName())
+		return resource.Errorf(resource.ReasonNotAllowed,
+			"%s is part of Argon and has access to its server: only a cluster admin may run commands in it",
+			start.GetName())
 	}
 	if len(m.GetSpec().GetContainer().GetDevices()) > 0 && !resource.IsClusterAdmin(ctx, s.Env.CachedState(ctx)) {
-		return resource.Errorf(resource.ReasonNotAllowed, "app %s has devices of its server: only a cluster admin may run commands in it", start.GetName())
+		return resource.Errorf(resource.ReasonNotAllowed,
+			"app %s has devices of its server: only a cluster admin may run commands in it", start.GetName())
 	}
 	if at := m.GetAssignment().GetServerId(); at != s.Env.ServerID {
 		if resource.IsForwarded(ctx) {
-			return resource.Errorf(resource.ReasonNotRunning, "%s has just moved to another server: try again", resource.Object{Kind: "instance", Name: m.GetMeta().GetName()})
+			return resource.Errorf(resource.ReasonNotRunning, "%s has just moved to another server: try again",
+				resource.Object{Kind: "instance", Name: m.GetMeta().GetName()})
 		}
 		there, err := s.Env.Peers.Apps(at)
 		if err != nil {

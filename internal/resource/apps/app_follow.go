@@ -39,7 +39,10 @@ type logKey struct{ instanceID, serverID string }
 
 // followInstances streams the logs of current and future instances until ctx is done or the app is
 // removed.
-func followInstances(ctx context.Context, env *resource.Env, req *argonv1.ReadAppLogRequest, instances []*argonv1.Machine, send func(*argonv1.ReadAppLogResponse) error) error {
+func followInstances(
+	ctx context.Context, env *resource.Env, req *argonv1.ReadAppLogRequest, instances []*argonv1.Machine,
+	send func(*argonv1.ReadAppLogResponse) error,
+) error {
 	f := &follower{Env: env, req: proto.CloneOf(req), send: send, reads: map[logKey]bool{}}
 	started := timestamppb.New(env.Now())
 	var reading sync.WaitGroup
@@ -58,7 +61,8 @@ func followInstances(ctx context.Context, env *resource.Env, req *argonv1.ReadAp
 				})
 			}
 		}
-		f.req.Lines, f.req.Since, f.req.InstanceSince = 0, started, nil // for instances that appear later, read everything logged since the call began
+		// for instances that appear later, read everything logged since the call began
+		f.req.Lines, f.req.Since, f.req.InstanceSince = 0, started, nil
 		select {
 		case <-changed:
 			_ = backoff.Sleep(ctx, followPause)

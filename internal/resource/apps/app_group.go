@@ -34,7 +34,9 @@ func checkJoinConsent(st *catalog.State, app *argonv1.App) error {
 	}
 	owner, ok := resource.ByName(&st.Apps, group)
 	if !ok {
-		return resource.Errorf(resource.ReasonUnsuitable, "app %s: cannot join the messaging group of app %s, which does not exist: create it with --allow-messaging %s", name, group, name)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"app %s: cannot join the messaging group of app %s, which does not exist: create it with --allow-messaging %s",
+			name, group, name)
 	}
 	if !slices.Contains(owner.GetSpec().GetAllowMessaging(), name) {
 		return resource.Errorf(resource.ReasonUnsuitable, "app %s: app %s has not allowed it to join its messaging group", name, group).
@@ -55,7 +57,9 @@ func checkGroupMembers(st *catalog.State, app *argonv1.App) error {
 	}
 	for _, member := range appplan.GroupMembers(st, name) {
 		if !slices.Contains(allowed, member) {
-			return resource.Errorf(resource.ReasonInUse, "app %s: app %s is in its messaging group and must leave the group before its permission is revoked", name, member).
+			return resource.Errorf(resource.ReasonInUse,
+				"app %s: app %s is in its messaging group and must leave the group before its permission is revoked",
+				name, member).
 				Suggest(resource.Remedy(resource.ActionLeaveMessagingGroup, "app", member))
 		}
 	}

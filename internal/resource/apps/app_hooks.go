@@ -35,7 +35,8 @@ func checkBackupHooks(st *catalog.State, app *argonv1.App) error {
 	case timeout != 0 && (timeout < minHookTimeout || timeout > maxHookTimeout):
 		return resource.Invalidf("%s: invalid backup hook timeout %v (want %v to %v)", is, timeout, minHookTimeout, maxHookTimeout)
 	case !proto.Equal(hooks, st.Apps.Get(app.GetMeta().GetId()).GetSpec().GetBackupHooks()) && losingDevices(st, app):
-		return resource.Errorf(resource.ReasonBusy, "%s still has instances with devices of their servers: change the backup hooks after the update", is)
+		return resource.Errorf(resource.ReasonBusy,
+			"%s still has instances with devices of their servers: change the backup hooks after the update", is)
 	}
 	return nil
 }

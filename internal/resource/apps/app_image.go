@@ -49,7 +49,8 @@ func imageWarnings(st *catalog.State, app *argonv1.App) (warnings []string) {
 
 // unmountedVolumes returns the image's VOLUME paths that lie in none of the app's mounts.
 func unmountedVolumes(config *argonv1.ImageConfig, s *argonv1.AppSpec) []string {
-	mounted := slices.Concat(mountPaths(s.GetVolumes()), mountPaths(s.GetTemplate().GetShares()), mountPaths(s.GetTemplate().GetContainer().GetTmpfs()))
+	mounted := slices.Concat(mountPaths(s.GetVolumes()), mountPaths(s.GetTemplate().GetShares()),
+		mountPaths(s.GetTemplate().GetContainer().GetTmpfs()))
 	return slices.DeleteFunc(slices.Clone(config.GetVolumes()), func(dir string) bool {
 		return slices.ContainsFunc(mounted, func(at string) bool { return strings.HasPrefix(path.Join("/", dir)+"/", at+"/") })
 	})

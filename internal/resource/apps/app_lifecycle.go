@@ -81,7 +81,8 @@ func checkDependencies(st *catalog.State, app *argonv1.App) error {
 		case listsApp(list[:i], d.GetApp()):
 			return resource.Invalidf("%s: dependency %s is listed twice", is, d.GetApp())
 		case !resource.IsKnownEnum(d.GetCondition()):
-			return resource.Invalidf("%s: invalid condition %d for dependency %s (want started, healthy or completed)", is, d.GetCondition(), d.GetApp())
+			return resource.Invalidf("%s: invalid condition %d for dependency %s (want started, healthy or completed)",
+				is, d.GetCondition(), d.GetApp())
 		}
 	}
 	if cycle := appplan.DependencyCycle(st, app); cycle != nil {

@@ -17,7 +17,8 @@ const (
 // checkContainerLimits validates a container's limits. Zero selects the default.
 func checkContainerLimits(is resource.Object, c *argonv1.Container) error {
 	if n := c.GetWritableLayerBytes(); n != 0 && (n < MinLayerBytes || n > MaxLayerBytes || n%resource.MiB != 0) {
-		return resource.Invalidf("%s: invalid writable layer size %s (want %s to %s, in whole MiB)", is, humanize.IBytes(n), humanize.IBytes(MinLayerBytes), humanize.IBytes(MaxLayerBytes))
+		return resource.Invalidf("%s: invalid writable layer size %s (want %s to %s, in whole MiB)",
+			is, humanize.IBytes(n), humanize.IBytes(MinLayerBytes), humanize.IBytes(MaxLayerBytes))
 	}
 	if n := c.GetPidsLimit(); n != 0 && (n < MinPidsLimit || n > MaxPidsLimit) {
 		return resource.Invalidf("%s: invalid process limit %d (want %d to %d)", is, n, MinPidsLimit, MaxPidsLimit)
@@ -28,7 +29,8 @@ func checkContainerLimits(is resource.Object, c *argonv1.Container) error {
 // CheckUnpackedImageLimit validates the cluster's limit on container images. Zero selects the default.
 func CheckUnpackedImageLimit(n uint64) error {
 	if n != 0 && (n < minUnpackedImageBytes || n > maxUnpackedImageBytes) {
-		return resource.Invalidf("invalid size limit for unpacked images %s (want %s to %s)", humanize.IBytes(n), humanize.IBytes(minUnpackedImageBytes), humanize.IBytes(maxUnpackedImageBytes))
+		return resource.Invalidf("invalid size limit for unpacked images %s (want %s to %s)",
+			humanize.IBytes(n), humanize.IBytes(minUnpackedImageBytes), humanize.IBytes(maxUnpackedImageBytes))
 	}
 	return nil
 }

@@ -160,7 +160,10 @@ func (n logUnavailableError) response(m *argonv1.Machine) *argonv1.ReadAppLogRes
 
 // readInstanceLog reads an instance's log from the server with the given ID. It returns a
 // logUnavailableError if that server cannot provide the log.
-func readInstanceLog(ctx context.Context, env *resource.Env, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
+func readInstanceLog(
+	ctx context.Context, env *resource.Env, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest,
+	send func(*argonv1.ReadAppLogResponse) error,
+) error {
 	st := env.View.State()
 	switch {
 	case at == "":
@@ -194,14 +197,18 @@ func readInstanceLog(ctx context.Context, env *resource.Env, m *argonv1.Machine,
 	return nil
 }
 
-func readLocalInstanceLog(ctx context.Context, env *resource.Env, m *argonv1.Machine, req *argonv1.ReadAppLogRequest, send func(*argonv1.ReadAppLogResponse) error) error {
+func readLocalInstanceLog(
+	ctx context.Context, env *resource.Env, m *argonv1.Machine, req *argonv1.ReadAppLogRequest,
+	send func(*argonv1.ReadAppLogResponse) error,
+) error {
 	q := logfile.Query{Lines: int(req.GetLines()), Follow: req.GetFollow()}
 	if req.GetSince() != nil {
 		q.Since = req.GetSince().AsTime()
 	}
 	err := env.Instances.ReadLog(ctx, m.GetMeta().GetId(), q, func(l container.Line) error {
 		return send(&argonv1.ReadAppLogResponse{
-			Instance: m.GetInstanceOf().GetNumber(), Time: timestamppb.New(l.Time), Line: []byte(l.Text), ErrorStream: l.Stream != container.Stdout,
+			Instance: m.GetInstanceOf().GetNumber(), Time: timestamppb.New(l.Time), Line: []byte(l.Text),
+			ErrorStream: l.Stream != container.Stdout,
 		})
 	})
 	if errors.Is(err, fs.ErrNotExist) {

@@ -105,13 +105,16 @@ func resolveAppImage(st *catalog.State, app *argonv1.App) error {
 	case i.GetRemoving():
 		return resource.Errorf(resource.ReasonBeingRemoved, "%s: image %s is being removed", is, i.GetMeta().GetName())
 	case i.GetSourceFormat() != string(image.App):
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: image %s is a disk image for machines: import an app image instead", is, i.GetMeta().GetName())
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s: image %s is a disk image for machines: import an app image instead", is, i.GetMeta().GetName())
 	}
 	// An instance that is bound to its server would be removed instead of updated, with no rollback.
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
 		s := st.Servers.Get(m.GetInstanceOf().GetServerId())
 		if a := record.ServerArchitecture(s); s != nil && !slices.Contains(record.AppArchitectures(i), a) {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: image %s has no variant for %s, which the instance on server %s needs", is, i.GetMeta().GetName(), record.FormatEnum(a), s.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s: image %s has no variant for %s, which the instance on server %s needs",
+				is, i.GetMeta().GetName(), record.FormatEnum(a), s.GetMeta().GetName())
 		}
 	}
 	c.ImageId = i.GetMeta().GetId()
@@ -131,11 +134,14 @@ func checkInstanceSettings(_ *catalog.State, app *argonv1.App) error {
 	case s.GetSingleton() && s.GetInstances() > 1:
 		return resource.Invalidf("app %s: a singleton cannot have more than one instance", name)
 	case s.GetMinAvailable() > 0 && !s.GetEverywhere() && s.GetMinAvailable() >= s.GetInstances():
-		return resource.Invalidf("app %s: with %d instances and a minimum of %d available, no instance could ever be replaced", name, s.GetInstances(), s.GetMinAvailable())
+		return resource.Invalidf("app %s: with %d instances and a minimum of %d available, no instance could ever be replaced",
+			name, s.GetInstances(), s.GetMinAvailable())
 	case s.GetInstances() > maxInstances:
 		return resource.Invalidf("app %s: too many instances: %d (limit %d)", name, s.GetInstances(), maxInstances)
 	case c.GetMemoryBytes()%resource.MiB != 0 || c.GetMemoryBytes() < minInstanceMemory || c.GetMemoryBytes() > machines.MaxMemory:
-		return resource.Invalidf("app %s: invalid instance memory %s (want %s to %s, in whole MiB)", name, humanize.IBytes(c.GetMemoryBytes()), humanize.IBytes(minInstanceMemory), humanize.IBytes(machines.MaxMemory))
+		return resource.Invalidf("app %s: invalid instance memory %s (want %s to %s, in whole MiB)",
+			name, humanize.IBytes(c.GetMemoryBytes()), humanize.IBytes(minInstanceMemory),
+			humanize.IBytes(machines.MaxMemory))
 	case c.GetCpus() > machines.MaxCPUs:
 		return resource.Invalidf("app %s: too many CPUs per instance: %d (limit %d)", name, c.GetCpus(), machines.MaxCPUs)
 	case c.GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED && !resource.IsKnownEnum(c.GetRebalance()):
@@ -145,7 +151,8 @@ func checkInstanceSettings(_ *catalog.State, app *argonv1.App) error {
 	case !resource.IsKnownEnum(c.GetOnFailure()):
 		return resource.Invalidf("app %s: invalid failover policy %d (want restart or stay)", name, c.GetOnFailure())
 	case stop < machines.MinStopTimeout || stop > machines.MaxStopTimeout:
-		return resource.Invalidf("app %s: invalid stop timeout %v (want %v to %v)", name, stop, machines.MinStopTimeout, machines.MaxStopTimeout)
+		return resource.Invalidf("app %s: invalid stop timeout %v (want %v to %v)",
+			name, stop, machines.MinStopTimeout, machines.MaxStopTimeout)
 	}
 	if err := cmp.Or(resource.CheckZone(s.GetZone()), checkJob(app)); err != nil {
 		return err
@@ -186,7 +193,9 @@ func resolveAppNetworks(st *catalog.State, app *argonv1.App) error {
 	if len(c.GetNetworks()) == 0 {
 		c.Networks = networks.DefaultInterfaces(st, 1)
 	}
-	if err := cmp.Or(networks.CheckNetworks(name, c.GetNetworks()), machines.CheckPorts(name, c.GetPorts()), machines.CheckPortsFree(st, name, c.GetPorts())); err != nil {
+	err := cmp.Or(networks.CheckNetworks(name, c.GetNetworks()), machines.CheckPorts(name, c.GetPorts()),
+		machines.CheckPortsFree(st, name, c.GetPorts()))
+	if err != nil {
 		return err
 	}
 	for i, n := range c.GetNetworks() {
@@ -199,12 +208,14 @@ func resolveAppNetworks(st *catalog.State, app *argonv1.App) error {
 		case in == nil:
 			return resource.NotFound("network", n.GetNetworkId())
 		case len(record.Subnets(in)) == 0:
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: network %s does not assign IP addresses, which instances require", is, in.GetMeta().GetName()).
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s: network %s does not assign IP addresses, which instances require", is, in.GetMeta().GetName()).
 				Suggest(resource.RemedyWith(resource.ActionCreate, "network", "", "range"))
 		case (len(n.GetAddresses()) > 0 || n.GetMac() != "") && !(app.GetSpec().GetSingleton() || app.GetSpec().GetInstances() == 1):
 			return resource.Invalidf("%s: each instance needs its own address: do not specify an IP or MAC address", is)
 		case i == 0 && in.GetSpec().GetBridged() != nil && len(c.GetPorts()) > 0:
-			return resource.Invalidf("%s: cannot publish ports: its instances have their own addresses in bridged network %s", is, in.GetMeta().GetName())
+			return resource.Invalidf("%s: cannot publish ports: its instances have their own addresses in bridged network %s",
+				is, in.GetMeta().GetName())
 		}
 	}
 	return cmp.Or(checkHostGateway(st, app), networks.CheckTemplateNICs(st, app))
@@ -217,7 +228,8 @@ func checkAppVolumes(_ *catalog.State, app *argonv1.App) error {
 	}
 	for _, v := range s.GetVolumes() {
 		if !appplan.PerInstance(v) && (s.GetEverywhere() || s.GetInstances() > 1 || s.GetJob().GetTasks() > 1) {
-			return resource.Invalidf("%s: a volume cannot be shared between instances: name it %s-{instance} to give each instance its own", is, v.GetName())
+			return resource.Invalidf("%s: a volume cannot be shared between instances: name it %s-{instance} to give each instance its own",
+				is, v.GetName())
 		}
 	}
 	return nil
@@ -237,7 +249,8 @@ func checkVolumesAvailable(st *catalog.State, app *argonv1.App) error {
 				return err
 			}
 			if store := v.GetStorage().GetStore(); user == nil && store != "" && store != driver.StoreName(old) {
-				return resource.Invalidf("%s: volume %s exists in store %s: omit the store, or move the volume first", is, old.GetMeta().GetName(), driver.StoreName(old))
+				return resource.Invalidf("%s: volume %s exists in store %s: omit the store, or move the volume first",
+					is, old.GetMeta().GetName(), driver.StoreName(old))
 			}
 		} else if err := volumes.CheckAppVolume(st, v); err != nil {
 			return err
@@ -256,7 +269,8 @@ func CheckAppContainer(st *catalog.State, app *argonv1.App) error {
 
 // checkAppFits returns an error if no server could currently run an instance of the app.
 func checkAppFits(st *catalog.State, app *argonv1.App) error {
-	if app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || len(appplan.Slots(st, app)) == 0 && !app.GetSpec().GetEverywhere() {
+	if app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING ||
+		len(appplan.Slots(st, app)) == 0 && !app.GetSpec().GetEverywhere() {
 		return nil
 	}
 	is := resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
@@ -265,9 +279,13 @@ func checkAppFits(st *catalog.State, app *argonv1.App) error {
 	}
 	next := st.Clone()
 	next.Apps.Put(app.GetMeta().GetId(), app)
-	one := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new", Project: st.Project()}, Kind: record.KindContainer, Spec: app.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: app.GetMeta().GetId()}}
+	one := &argonv1.Machine{
+		Meta: &argonv1.Meta{Id: "new", Project: st.Project()}, Kind: record.KindContainer,
+		Spec: app.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: app.GetMeta().GetId()},
+	}
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
-		if has, want := m.GetSpec(), one.GetSpec(); record.Healthy(m) && has.GetCpus() >= want.GetCpus() && has.GetMemoryBytes() >= want.GetMemoryBytes() {
+		has, want := m.GetSpec(), one.GetSpec()
+		if record.Healthy(m) && has.GetCpus() >= want.GetCpus() && has.GetMemoryBytes() >= want.GetMemoryBytes() {
 			return nil // An instance of this size is already placed.
 		}
 		next.Machines.Delete(m.GetMeta().GetId()) // Its replacement can use its capacity.

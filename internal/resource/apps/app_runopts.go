@@ -58,7 +58,9 @@ func checkRunOptions(is resource.Object, s *argonv1.AppSpec) error {
 		checkList("tmpfs mounts", c.GetTmpfs(), nil, checkTmpfs),
 		checkList("ulimits", c.GetUlimits(), (*argonv1.Ulimit).GetName, checkUlimit),
 		checkList("devices", c.GetDevices(), deviceTarget, checkDevice),
-		checkList("sysctls", slices.Sorted(maps.Keys(c.GetSysctls())), nil, func(name string) error { return runopts.CheckSysctl(name, c.GetSysctls()[name]) }),
+		checkList("sysctls", slices.Sorted(maps.Keys(c.GetSysctls())), nil, func(name string) error {
+			return runopts.CheckSysctl(name, c.GetSysctls()[name])
+		}),
 	)
 	if err != nil {
 		return resource.Invalidf("%s: %w", is, err)
@@ -227,7 +229,9 @@ func checkDNS(c *argonv1.Container) error {
 		errHost, errDomain,
 		checkList("extra hosts", c.GetExtraHosts(), nil, checkHostEntry),
 		checkList("DNS servers", c.GetDnsServers(), nil, func(ip string) error { return checkIP("DNS server", ip) }),
-		checkList("DNS search domains", c.GetDnsSearch(), nil, func(d string) error { return checkDNSName("DNS search domain", d, maxDNSName) }),
+		checkList("DNS search domains", c.GetDnsSearch(), nil, func(d string) error {
+			return checkDNSName("DNS search domain", d, maxDNSName)
+		}),
 		checkList("DNS options", c.GetDnsOptions(), nil, checkDNSOption),
 	)
 }
@@ -266,7 +270,9 @@ func checkHostEntry(h *argonv1.HostEntry) error {
 // checkHostGateway rejects host-gateway if the server is not a gateway in any of the app's networks.
 func checkHostGateway(st *catalog.State, app *argonv1.App) error {
 	s := app.GetSpec().GetTemplate()
-	used := slices.ContainsFunc(s.GetContainer().GetExtraHosts(), func(h *argonv1.HostEntry) bool { return h.GetAddress() == runopts.HostGateway })
+	used := slices.ContainsFunc(s.GetContainer().GetExtraHosts(), func(h *argonv1.HostEntry) bool {
+		return h.GetAddress() == runopts.HostGateway
+	})
 	inOverlay := slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool {
 		return st.Networks.Get(n.GetNetworkId()).GetSpec().GetBridged() == nil
 	})

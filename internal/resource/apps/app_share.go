@@ -69,5 +69,7 @@ func checkSubvolumeDeletion(app *argonv1.App) error {
 	if v.GetProblem() == "" || v.GetReleased() {
 		return nil
 	}
-	return resource.Errorf(resource.ReasonInterrupted, "%s remains until its files are deleted from store %s or abandoned: %s", resourceOf(app), v.GetStore(), v.GetProblem())
+	return resource.Errorf(resource.ReasonInterrupted,
+		"%s remains until its files are deleted from store %s or abandoned: %s",
+		resourceOf(app), v.GetStore(), v.GetProblem())
 }

@@ -27,7 +27,8 @@ func checkUpdatePolicy(_ *catalog.State, app *argonv1.App) error {
 		return resource.Invalidf("%s: invalid update deadline %v (want %v to %v)", is, deadline, minUpdateDeadline, maxUpdateDeadline)
 	case !resource.IsKnownEnum(s.GetOnUpdateFailure()):
 		return resource.Invalidf("%s: invalid update failure action %d (want rollback or pause)", is, s.GetOnUpdateFailure())
-	case s.GetJob() != nil && (s.GetUpdateDeadline().AsDuration() != 0 || s.GetOnUpdateFailure() != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED):
+	case s.GetJob() != nil && (s.GetUpdateDeadline().AsDuration() != 0 ||
+		s.GetOnUpdateFailure() != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED):
 		return resource.Invalidf("%s: a job has no rolling updates: remove the update deadline and the update failure action", is)
 	}
 	return nil
@@ -62,16 +63,20 @@ func checkVolumeChange(st *catalog.State, v *argonv1.Volume, old, want *argonv1.
 	fileSystem := want.GetFileSystem()
 	switch {
 	case want.GetLocal() != old.GetLocal() && want.GetLocal() != driver.Of(v).Local:
-		return resource.Errorf(resource.ReasonUnsuitable, "%s exists, and cannot be converted between local and replicated: use a new volume", is)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s exists, and cannot be converted between local and replicated: use a new volume", is)
 	case fileSystem != "" && fileSystem != cmp.Or(old.GetFileSystem(), "ext4"):
-		return resource.Errorf(resource.ReasonUnsuitable, "%s exists, and its file system cannot be changed to %s: use a new volume", is, fileSystem)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s exists, and its file system cannot be changed to %s: use a new volume", is, fileSystem)
 	case proto.Size(want.GetStorage()) > 0 && !proto.Equal(want.GetStorage(), old.GetStorage()) && !driver.Satisfies(v, want.GetStorage()):
-		return resource.Errorf(resource.ReasonUnsuitable, "%s already exists, and an app update cannot change its storage: change its store, class or server labels on the volume first", is).
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s already exists, and an app update cannot change its storage: change its store, class or server labels on the volume first", is).
 			Suggest(resource.Remedy(resource.ActionUpdate, "volume", ""))
 	case size == 0 || size == old.GetSizeBytes():
 		return nil
 	case size < max(v.GetSizeBytes(), v.GetDesiredSizeBytes()):
-		return resource.Invalidf("%s cannot shrink from %s to %s", is, humanize.IBytes(max(v.GetSizeBytes(), v.GetDesiredSizeBytes())), humanize.IBytes(size))
+		return resource.Invalidf("%s cannot shrink from %s to %s",
+			is, humanize.IBytes(max(v.GetSizeBytes(), v.GetDesiredSizeBytes())), humanize.IBytes(size))
 	}
 	return volumes.CheckFileSizeLimit(st, v, size)
 }

@@ -127,7 +127,8 @@ func (s Service) byID(ctx context.Context, st *catalog.State, req backupRequest)
 			return stored{l.backups[i], l.target}, nil
 		}
 		if err = cmp.Or(err, l.err); slices.Contains(l.unreadable, req.GetName()) && resource.IsClusterAdmin(ctx, st) {
-			damaged.target, err = l.target, resource.Errorf(resource.ReasonDamaged, "backup %s cannot be used: %w", req.GetName(), errUnreadable)
+			damaged.target, err = l.target,
+				resource.Errorf(resource.ReasonDamaged, "backup %s cannot be used: %w", req.GetName(), errUnreadable)
 		}
 	}
 	return damaged, err
@@ -160,7 +161,9 @@ func (s Service) latest(ctx context.Context, st *catalog.State, req backupReques
 	}
 	for _, l := range listings {
 		if found.Backup != nil && len(l.unreadable) > 0 && slices.Max(l.unreadable) > found.GetId() { // IDs sort by time.
-			err = resource.Errorf(resource.ReasonDamaged, "a backup with a damaged manifest may be the latest of %s: specify an ID, such as %s", req.GetName(), found.GetId())
+			err = resource.Errorf(resource.ReasonDamaged,
+				"a backup with a damaged manifest may be the latest of %s: specify an ID, such as %s",
+				req.GetName(), found.GetId())
 		}
 	}
 	return found, err
@@ -267,11 +270,13 @@ func (s Service) RemoveBackup(ctx context.Context, req *argonv1.RemoveBackupRequ
 	case !backupplan.MayDelete(b.target):
 		return nil, checkDeletable(b.target)
 	case until.After(s.Env.Now()):
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "backup %s is protected by Object Lock until %s", id, until.Format(time.RFC3339))
+		return nil, resource.Errorf(resource.ReasonUnsuitable, "backup %s is protected by Object Lock until %s",
+			id, until.Format(time.RFC3339))
 	case backupplan.InUse(s.Env.View.State(), id):
 		return nil, resource.Errorf(resource.ReasonInUse, "backup %s is being restored: wait until the restore finishes", id)
 	}
-	if err := withRepository(ctx, s.Env, b.target, func(ctx context.Context, r *repo.Repository) error { return r.Remove(ctx, id) }); err != nil {
+	if err := withRepository(ctx, s.Env, b.target,
+		func(ctx context.Context, r *repo.Repository) error { return r.Remove(ctx, id) }); err != nil {
 		return nil, err
 	}
 	return &argonv1.RemoveBackupResponse{}, UpdateTarget(ctx, s.Env, b.target, func(t *argonv1.BackupTarget) { ForgetDamage(t, id) })
@@ -310,13 +315,17 @@ func (s Service) CreateBackup(ctx context.Context, req *argonv1.CreateBackupRequ
 		return nil, err
 	}
 	j, err := submit(ctx, s.Env, t, &argonv1.BackupJob{
-		Type: record.JobBackup, Subject: subject, Memory: req.GetMemory(), BytesPerSecond: req.GetBytesPerSecond(), Comment: req.GetComment(),
+		Type: record.JobBackup, Subject: subject, Memory: req.GetMemory(), BytesPerSecond: req.GetBytesPerSecond(),
+		Comment:   req.GetComment(),
 		SubjectId: backupplan.SubjectID(st, subject),
 	})
 	return &argonv1.CreateBackupResponse{Job: j}, err
 }
 
-func checkBackup(st *catalog.State, t *argonv1.BackupTarget, subject *argonv1.BackupSubject, req *argonv1.CreateBackupRequest, admin bool) error {
+func checkBackup(
+	st *catalog.State, t *argonv1.BackupTarget, subject *argonv1.BackupSubject, req *argonv1.CreateBackupRequest,
+	admin bool,
+) error {
 	w, err := backupplan.Find(st, subject)
 	switch {
 	case !admin && subject.GetName() != "" && subject.GetProject() != st.Project():

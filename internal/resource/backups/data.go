@@ -87,10 +87,11 @@ func (s Data) MapRestore(ctx context.Context, req *argonv1.MapRestoreRequest) (*
 		return nil, err
 	}
 	res := &argonv1.MapRestoreResponse{}
-	return res, s.withSource(ctx, s.Env.View.State().Volumes.Get(req.GetVolumeId()), func(ctx context.Context, blob *repo.Blob) (err error) {
-		res.Bitmap, err = blob.Map(ctx, off, length)
-		return err
-	})
+	return res, s.withSource(ctx, s.Env.View.State().Volumes.Get(req.GetVolumeId()),
+		func(ctx context.Context, blob *repo.Blob) (err error) {
+			res.Bitmap, err = blob.Map(ctx, off, length)
+			return err
+		})
 }
 
 // ReadRestore reads one chunk of a volume's backup.
@@ -116,7 +117,9 @@ func (s RestoreSource) Map(ctx context.Context, v *argonv1.Volume, off, length i
 		bits, err = blob.Map(ctx, off, length)
 		return err
 	}, func(ctx context.Context, voter resource.BackupPeer) error {
-		res, err := voter.MapRestore(ctx, &argonv1.MapRestoreRequest{VolumeId: v.GetMeta().GetId(), Offset: uint64(off), Length: uint64(length)})
+		res, err := voter.MapRestore(ctx, &argonv1.MapRestoreRequest{
+			VolumeId: v.GetMeta().GetId(), Offset: uint64(off), Length: uint64(length),
+		})
 		bits = res.GetBitmap()
 		return err
 	})
@@ -137,7 +140,10 @@ func (s RestoreSource) ReadChunk(ctx context.Context, v *argonv1.Volume, p []byt
 	})
 }
 
-func (s RestoreSource) call(ctx context.Context, v *argonv1.Volume, local func(context.Context, *repo.Blob) error, remote func(context.Context, resource.BackupPeer) error) (err error) {
+func (s RestoreSource) call(
+	ctx context.Context, v *argonv1.Volume, local func(context.Context, *repo.Blob) error,
+	remote func(context.Context, resource.BackupPeer) error,
+) (err error) {
 	env := s.Env()
 	if st := env.View.State(); st.ScopeServerID == "" {
 		err = Data{env}.withSource(ctx, v, local)

@@ -21,7 +21,9 @@ const (
 )
 
 // ListBackupFiles lists a directory in a backup.
-func (s Service) ListBackupFiles(ctx context.Context, req *argonv1.ListBackupFilesRequest) (res *argonv1.ListBackupFilesResponse, err error) {
+func (s Service) ListBackupFiles(
+	ctx context.Context, req *argonv1.ListBackupFilesRequest,
+) (res *argonv1.ListBackupFilesResponse, err error) {
 	err = s.readFiles(ctx, req, fileIdleTimeout, func(ctx context.Context, r *repo.Repository, b *argonv1.Backup) (err error) {
 		res, err = browse.List(ctx, r, b, req)
 		return err
@@ -30,7 +32,9 @@ func (s Service) ListBackupFiles(ctx context.Context, req *argonv1.ListBackupFil
 }
 
 // ExtractBackupFile streams a file from a backup, or a directory as a tar archive.
-func (s Service) ExtractBackupFile(ctx context.Context, req *argonv1.ExtractBackupFileRequest, stream resource.Sender[argonv1.ExtractBackupFileResponse]) error {
+func (s Service) ExtractBackupFile(
+	ctx context.Context, req *argonv1.ExtractBackupFileRequest, stream resource.Sender[argonv1.ExtractBackupFileResponse],
+) error {
 	if req.GetPath() == "" {
 		return resource.Invalidf("specify the path to extract")
 	}
@@ -51,14 +55,18 @@ func fileTimeoutError(timeout time.Duration) error {
 }
 
 // readFiles calls read with the requested backup, and converts its error to an API error.
-func (s Service) readFiles(ctx context.Context, req backupRequest, timeout time.Duration, read func(context.Context, *repo.Repository, *argonv1.Backup) error) error {
+func (s Service) readFiles(
+	ctx context.Context, req backupRequest, timeout time.Duration,
+	read func(context.Context, *repo.Repository, *argonv1.Backup) error,
+) error {
 	_, b, err := s.lookUp(ctx, req)
 	if err != nil {
 		return err
 	}
 	for key, limit := range map[string]int{"all": maxFileRequests, "project/" + b.GetSubject().GetProject(): maxFileRequestsPerProject} {
 		if !s.FileRequests.Acquire(key, 1, limit) {
-			return resource.Errorf(resource.ReasonBusy, "%d requests are already reading files from backups on this server: try again later", limit)
+			return resource.Errorf(resource.ReasonBusy,
+				"%d requests are already reading files from backups on this server: try again later", limit)
 		}
 		defer s.FileRequests.Release(key, 1)
 	}

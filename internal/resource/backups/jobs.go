@@ -114,7 +114,9 @@ func (s Jobs) GetBackupJob(ctx context.Context, req *argonv1.GetBackupJobRequest
 }
 
 // WatchBackupJob sends a job whenever it changes.
-func (s Jobs) WatchBackupJob(ctx context.Context, req *argonv1.WatchBackupJobRequest, stream resource.Sender[argonv1.WatchBackupJobResponse]) error {
+func (s Jobs) WatchBackupJob(
+	ctx context.Context, req *argonv1.WatchBackupJobRequest, stream resource.Sender[argonv1.WatchBackupJobResponse],
+) error {
 	return resource.Watch(ctx, s.Env, func(st *catalog.State) (*argonv1.WatchBackupJobResponse, error) {
 		j, err := findJob(ctx, st, req.GetName())
 		return &argonv1.WatchBackupJobResponse{Job: j}, err
@@ -130,7 +132,8 @@ func (s Jobs) CancelBackupJob(ctx context.Context, req *argonv1.CancelBackupJobR
 		case err != nil:
 			return err
 		case !resource.IsClusterAdmin(ctx, st) && (!j.GetRestricted() || jobRole(ctx, st, j) < authz.Editor):
-			return resource.Errorf(resource.ReasonNotAllowed, "job %s: editors may cancel only the jobs that members of their project have started", req.GetName())
+			return resource.Errorf(resource.ReasonNotAllowed,
+				"job %s: editors may cancel only the jobs that members of their project have started", req.GetName())
 		case !record.JobActive(j):
 			return resource.Errorf(resource.ReasonNotRunning, "job %s has already ended", req.GetName())
 		}

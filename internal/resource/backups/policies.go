@@ -126,7 +126,9 @@ func (s Policies) RunBackupPolicy(ctx context.Context, req *argonv1.RunBackupPol
 }
 
 // StartJobs queues jobs. If a job with the same purpose is active, it returns that job instead.
-func StartJobs(ctx context.Context, env *resource.Env, st *catalog.State, jobs []*argonv1.BackupJob, startedBy string) ([]*argonv1.BackupJob, error) {
+func StartJobs(
+	ctx context.Context, env *resource.Env, st *catalog.State, jobs []*argonv1.BackupJob, startedBy string,
+) ([]*argonv1.BackupJob, error) {
 	statuses := backupplan.Statuses(st)
 	for batch := range slices.Chunk(jobs, jobsPerTxn) {
 		err := env.Update(ctx, func(_ *catalog.State, txn *catalog.Txn) error {

@@ -114,7 +114,9 @@ func TargetError(env *resource.Env, t *argonv1.BackupTarget, err error) error {
 }
 
 // withRepository calls use with a target's repository, and bounds its duration.
-func withRepository(ctx context.Context, env *resource.Env, t *argonv1.BackupTarget, use func(context.Context, *repo.Repository) error) error {
+func withRepository(
+	ctx context.Context, env *resource.Env, t *argonv1.BackupTarget, use func(context.Context, *repo.Repository) error,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, targetTimeout)
 	defer cancel()
 	r, release, err := Open(ctx, env, t)
@@ -151,23 +153,30 @@ func oneTarget(ctx context.Context, st *catalog.State, name string) (*argonv1.Ba
 	case len(list) == 1:
 		return list[0], nil
 	case len(list) > 1:
-		return nil, resource.Errorf(resource.ReasonInvalid, "there are several backup targets: specify one with --target").Suggest(resource.Remedy(resource.ActionList, catalog.KindBackupTarget, ""))
+		return nil, resource.Errorf(resource.ReasonInvalid,
+			"there are several backup targets: specify one with --target").
+			Suggest(resource.Remedy(resource.ActionList, catalog.KindBackupTarget, ""))
 	case resource.IsClusterAdmin(ctx, st):
-		return nil, resource.Errorf(resource.ReasonNotFound, "the cluster has no backup target").Suggest(resource.Remedy(resource.ActionCreate, catalog.KindBackupTarget, ""))
+		return nil, resource.Errorf(resource.ReasonNotFound, "the cluster has no backup target").
+			Suggest(resource.Remedy(resource.ActionCreate, catalog.KindBackupTarget, ""))
 	}
-	return nil, resource.Errorf(resource.ReasonNotFound, "no backup target is available to project %s: ask a cluster admin to grant one", record.ProjectName(st.Project()))
+	return nil, resource.Errorf(resource.ReasonNotFound,
+		"no backup target is available to project %s: ask a cluster admin to grant one", record.ProjectName(st.Project()))
 }
 
 func checkWritable(t *argonv1.BackupTarget) error {
 	if !backupplan.MayWrite(t) {
-		return resource.Errorf(resource.ReasonUnsuitable, "backup target %s is a read-only view as of %s", t.GetMeta().GetName(), t.GetSpec().GetAsOf())
+		return resource.Errorf(resource.ReasonUnsuitable, "backup target %s is a read-only view as of %s",
+			t.GetMeta().GetName(), t.GetSpec().GetAsOf())
 	}
 	return nil
 }
 
 func checkDeletable(t *argonv1.BackupTarget) error {
 	if t.GetSpec().GetAppendOnly() {
-		return resource.Errorf(resource.ReasonUnsuitable, "backup target %s is append-only: remove and prune backups from another host, with credentials that may delete", t.GetMeta().GetName())
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"backup target %s is append-only: remove and prune backups from another host, with credentials that may delete",
+			t.GetMeta().GetName())
 	}
 	return checkWritable(t)
 }

@@ -102,7 +102,8 @@ func checkDestination(st *catalog.State, to *argonv1.BackupSubject, o *argonv1.R
 	case kind == catalog.KindVolume && (o.GetKeepAddresses() || o.GetStopped() || o.GetNetwork() != ""):
 		return resource.Invalidf("a volume has no addresses, network or run state to restore")
 	case st.ProjectByKey(to.GetProject()) == nil:
-		return resource.Errorf(resource.ReasonNotFound, "project %.64q does not exist: create it, or restore into another project", to.GetProject())
+		return resource.Errorf(resource.ReasonNotFound,
+			"project %.64q does not exist: create it, or restore into another project", to.GetProject())
 	case o.GetNetwork() != "" && tenancy.Network(st, o.GetNetwork()) == nil:
 		return resource.NotFound(catalog.KindNetwork, o.GetNetwork())
 	}
@@ -120,16 +121,20 @@ func Replaced(st *catalog.State, to *argonv1.BackupSubject, o *argonv1.RestoreOp
 	}
 	const stopped = argonv1.DesiredState_DESIRED_STATE_STOPPED
 	switch {
-	case old.Meta == nil && is.Kind != catalog.KindVolume && (catalog.Named(&st.Machines, is.Name) != nil || catalog.Named(&st.Apps, is.Name) != nil):
+	case old.Meta == nil && is.Kind != catalog.KindVolume &&
+		(catalog.Named(&st.Machines, is.Name) != nil || catalog.Named(&st.Apps, is.Name) != nil):
 		return old, resource.AlreadyExists("a workload named", is.Name)
 	case old.Meta == nil:
 		return old, nil
 	case !o.GetReplace():
-		return old, resource.Errorf(resource.ReasonExists, "%s already exists: restore it under another name with --as, or in place with --replace", is)
+		return old, resource.Errorf(resource.ReasonExists,
+			"%s already exists: restore it under another name with --as, or in place with --replace", is)
 	case old.Machine != nil && (old.Machine.GetRun().GetDesired() != stopped || !record.AtRest(old.Machine)):
-		return old, resource.Errorf(resource.ReasonRunning, "%s must be stopped before it is replaced", is).Suggest(resource.Remedy(resource.ActionStop, is.Kind, is.Name))
+		return old, resource.Errorf(resource.ReasonRunning, "%s must be stopped before it is replaced", is).
+			Suggest(resource.Remedy(resource.ActionStop, is.Kind, is.Name))
 	case old.App != nil && old.App.GetDesired() != stopped:
-		return old, resource.Errorf(resource.ReasonRunning, "%s must be stopped before it is replaced", is).Suggest(resource.Remedy(resource.ActionStop, catalog.KindApp, is.Name))
+		return old, resource.Errorf(resource.ReasonRunning, "%s must be stopped before it is replaced", is).
+			Suggest(resource.Remedy(resource.ActionStop, catalog.KindApp, is.Name))
 	}
 	return old, resource.CheckUnprotected(is.Kind, old.Meta)
 }
@@ -179,7 +184,9 @@ func checkRecovery(req *argonv1.RecoverBackupsRequest) error {
 
 // planRecovery chooses the backups for a job. The policy's latest configuration backup lists its
 // subjects, so that workloads that were removed long ago do not return.
-func planRecovery(ctx context.Context, r *repo.Repository, st *catalog.State, req *argonv1.RecoverBackupsRequest, j *argonv1.BackupJob) error {
+func planRecovery(
+	ctx context.Context, r *repo.Repository, st *catalog.State, req *argonv1.RecoverBackupsRequest, j *argonv1.BackupJob,
+) error {
 	all, unreadable, err := r.List(ctx)
 	if err != nil {
 		return err
@@ -257,7 +264,9 @@ func addEntries(j *argonv1.BackupJob, config *catalogv1.BackupDefinition, all []
 		j.Warnings = append(j.Warnings, "ignored the newer manual backups of "+describe.Names("subject", newerManual))
 	}
 	if len(bySubject) > 0 && j.GetType() == record.JobRecover {
-		j.Warnings = append(j.Warnings, "the target also has backups of "+describe.Names("subject", slices.Sorted(maps.Keys(bySubject)))+", which the policy did not cover")
+		j.Warnings = append(j.Warnings,
+			"the target also has backups of "+describe.Names("subject", slices.Sorted(maps.Keys(bySubject)))+
+				", which the policy did not cover")
 	}
 }
 
@@ -272,14 +281,17 @@ func limitEntries(st *catalog.State, j *argonv1.BackupJob) {
 	}
 	if n := len(j.GetEntries()); n > maxRecoverySubjects {
 		j.Entries = j.Entries[:maxRecoverySubjects]
-		j.Warnings = append(j.Warnings, fmt.Sprintf("this job handles only the first %d of %d subjects; another recovery continues with the rest", maxRecoverySubjects, n))
+		j.Warnings = append(j.Warnings,
+			fmt.Sprintf("this job handles only the first %d of %d subjects; another recovery continues with the rest",
+				maxRecoverySubjects, n))
 	}
 }
 
 // latestRun returns the configuration backup of the policy run that a request selects.
 func latestRun(all []*argonv1.Backup, ownCluster string, req *argonv1.RecoverBackupsRequest) (*argonv1.Backup, error) {
 	runs := slices.DeleteFunc(slices.Clone(all), func(b *argonv1.Backup) bool {
-		return b.GetSubject().GetKind() != catalog.KindCluster || b.GetPolicy() == "" || req.GetPolicy() != "" && b.GetPolicy() != req.GetPolicy() ||
+		return b.GetSubject().GetKind() != catalog.KindCluster || b.GetPolicy() == "" ||
+			req.GetPolicy() != "" && b.GetPolicy() != req.GetPolicy() ||
 			req.GetCluster() != "" && !strings.EqualFold(req.GetCluster(), b.GetClusterId()) && req.GetCluster() != b.GetClusterName()
 	})
 	if req.GetDrill() && slices.Contains(distinct(runs, (*argonv1.Backup).GetClusterId), ownCluster) {
@@ -287,14 +299,16 @@ func latestRun(all []*argonv1.Backup, ownCluster string, req *argonv1.RecoverBac
 	}
 	switch policies := distinct(runs, (*argonv1.Backup).GetPolicy); {
 	case len(runs) == 0:
-		return nil, resource.Errorf(resource.ReasonNotFound, "the target has no matching run of a backup policy").Suggest(resource.Remedy(resource.ActionList, kindBackup, ""))
+		return nil, resource.Errorf(resource.ReasonNotFound, "the target has no matching run of a backup policy").
+			Suggest(resource.Remedy(resource.ActionList, kindBackup, ""))
 	case len(distinct(runs, (*argonv1.Backup).GetClusterId)) > 1:
 		clusters := distinct(runs, (*argonv1.Backup).GetClusterId)
 		for i, id := range clusters {
 			last := retention.Latest(runs, func(b *argonv1.Backup) bool { return b.GetClusterId() == id })
 			clusters[i] = fmt.Sprintf("%.26s (%.63s, last run %s)", id, last.GetClusterName(), last.GetTime().AsTime().Format(time.RFC3339))
 		}
-		return nil, resource.Invalidf("the target has backups of several clusters: choose one of %s with --from-cluster", strings.Join(clusters, ", "))
+		return nil, resource.Invalidf("the target has backups of several clusters: choose one of %s with --from-cluster",
+			strings.Join(clusters, ", "))
 	case len(policies) > 1:
 		return nil, resource.Invalidf("the target has backups of several policies: specify one of %s", strings.Join(policies, ", "))
 	}

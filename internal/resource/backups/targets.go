@@ -45,7 +45,9 @@ func (Targets) GenerateBackupKey(context.Context, *argonv1.GenerateBackupKeyRequ
 }
 
 // CreateBackupTarget opens or creates a repository, and then records the target.
-func (s Targets) CreateBackupTarget(ctx context.Context, req *argonv1.CreateBackupTargetRequest) (*argonv1.CreateBackupTargetResponse, error) {
+func (s Targets) CreateBackupTarget(
+	ctx context.Context, req *argonv1.CreateBackupTargetRequest,
+) (*argonv1.CreateBackupTargetResponse, error) {
 	st, err := s.Env.CurrentState(ctx)
 	if err != nil {
 		return nil, err
@@ -60,7 +62,8 @@ func (s Targets) CreateBackupTarget(ctx context.Context, req *argonv1.CreateBack
 	}
 	credentials, credentialsErr := s.ValueOrSecret(ctx, st, req.GetCredentials(), req.GetCredentialsSecret())
 	keyText, keyErr := s.ValueOrSecret(ctx, st, req.GetRecoveryKey(), req.GetRecoveryKeySecret())
-	if err := cmp.Or(resource.CheckName(catalog.KindBackupTarget, req.GetName()), completeTarget(st, t), credentialsErr, keyErr); err != nil {
+	if err := cmp.Or(resource.CheckName(catalog.KindBackupTarget, req.GetName()), completeTarget(st, t), credentialsErr,
+		keyErr); err != nil {
 		return nil, err
 	}
 	key, err := repo.ParseKey(keyText)
@@ -75,24 +78,31 @@ func (s Targets) CreateBackupTarget(ctx context.Context, req *argonv1.CreateBack
 	}
 	err = s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error { return a.store(ctx, s.Env, st, txn.Create(t), t) })
 	if err != nil && created {
-		err = resource.Errorf(resource.ReasonInterrupted, "the repository was created, but backup target %s was not recorded: add it again with the same key: %w", req.GetName(), err)
+		err = resource.Errorf(resource.ReasonInterrupted,
+			"the repository was created, but backup target %s was not recorded: add it again with the same key: %w",
+			req.GetName(), err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.CreateBackupTargetResponse{Target: t, Created: created, Warnings: append(targetWarnings(st, req), s.lockWarning(ctx, t)...)}, nil
+	return &argonv1.CreateBackupTargetResponse{
+		Target: t, Created: created, Warnings: append(targetWarnings(st, req), s.lockWarning(ctx, t)...),
+	}, nil
 }
 
 func targetWarnings(st *catalog.State, req *argonv1.CreateBackupTargetRequest) (warnings []string) {
 	if target.IsDirectory(req.GetSpec()) && st.Servers.Len() > 1 {
-		warnings = append(warnings, req.GetSpec().GetUrl()+" must be the same directory on every server with the vote role, for example an NFS mount")
+		warnings = append(warnings,
+			req.GetSpec().GetUrl()+" must be the same directory on every server with the vote role, for example an NFS mount")
 	}
 	if target.IsDirectory(req.GetSpec()) && onSystemDisk(req.GetSpec().GetUrl()) {
 		warnings = append(warnings, req.GetSpec().GetUrl()+" is on this server's system disk, so the backups would be lost with the server")
 	}
 	for _, name := range []string{req.GetCredentialsSecret(), req.GetRecoveryKeySecret()} {
 		if name != "" {
-			warnings = append(warnings, "the target has its own copy of secret "+name+": remove the secret, because editors of the default project can read it")
+			warnings = append(warnings,
+				"the target has its own copy of secret "+name+
+					": remove the secret, because editors of the default project can read it")
 		}
 	}
 	return warnings
@@ -139,7 +149,8 @@ func (s Targets) ValueOrSecret(ctx context.Context, st *catalog.State, value, na
 	case value != "":
 		return "", resource.Invalidf("specify either a value or the name of a secret, not both")
 	case found == nil: // The name is not shown, because it may be a password that was passed by mistake.
-		return "", resource.Errorf(resource.ReasonNotFound, "the default project has no secret with the given name").Suggest(resource.Remedy(resource.ActionList, catalog.KindSecret, ""))
+		return "", resource.Errorf(resource.ReasonNotFound, "the default project has no secret with the given name").
+			Suggest(resource.Remedy(resource.ActionList, catalog.KindSecret, ""))
 	}
 	data, err := s.Env.Secrets.Open(ctx, found, secret.Latest(found))
 	return string(data), err
@@ -149,7 +160,8 @@ func (s Targets) ValueOrSecret(ctx context.Context, st *catalog.State, value, na
 func completeTarget(st *catalog.State, t *argonv1.BackupTarget) error {
 	spec := t.GetSpec()
 	spec.MaxJobs = cmp.Or(spec.GetMaxJobs(), defaultMaxJobs)
-	spec.VerifySchedule, spec.PruneSchedule = cmp.Or(spec.GetVerifySchedule(), defaultVerifySchedule), cmp.Or(spec.GetPruneSchedule(), defaultPruneSchedule)
+	spec.VerifySchedule, spec.PruneSchedule = cmp.Or(spec.GetVerifySchedule(), defaultVerifySchedule),
+		cmp.Or(spec.GetPruneSchedule(), defaultPruneSchedule)
 	err := cmp.Or(checkSize(spec), target.Check(spec), checkBandwidth(spec.GetBytesPerSecond()))
 	for _, schedule := range []string{spec.GetVerifySchedule(), spec.GetPruneSchedule()} {
 		if schedule != backupplan.Never {
@@ -177,7 +189,8 @@ func checkSize(spec proto.Message) error {
 
 func checkBandwidth(limit uint64) error {
 	if limit != 0 && limit < minBandwidth {
-		return resource.Invalidf("bandwidth limit of %s/s is too low (want at least %s/s)", humanize.IBytes(limit), humanize.IBytes(minBandwidth))
+		return resource.Invalidf("bandwidth limit of %s/s is too low (want at least %s/s)",
+			humanize.IBytes(limit), humanize.IBytes(minBandwidth))
 	}
 	return nil
 }
@@ -209,7 +222,8 @@ func (s Targets) ListBackupTargets(ctx context.Context, req *argonv1.ListBackupT
 	if err != nil {
 		return nil, err
 	}
-	list, next, err := resource.Page(req, resource.ByNames(&st.BackupTargets, req.GetNamePrefix()), func(t *argonv1.BackupTarget) bool { return mayUse(ctx, st, t) })
+	list, next, err := resource.Page(req, resource.ByNames(&st.BackupTargets, req.GetNamePrefix()),
+		func(t *argonv1.BackupTarget) bool { return mayUse(ctx, st, t) })
 	for i, t := range list {
 		list[i] = visibleTarget(ctx, st, t)
 	}
@@ -252,7 +266,9 @@ func (s Targets) SetBackupTarget(ctx context.Context, req *argonv1.SetBackupTarg
 	return &argonv1.SetBackupTargetResponse{Target: t}, nil
 }
 
-func (s Targets) updateAccess(ctx context.Context, st *catalog.State, txn *catalog.Txn, old, t *argonv1.BackupTarget, credentials string) error {
+func (s Targets) updateAccess(
+	ctx context.Context, st *catalog.State, txn *catalog.Txn, old, t *argonv1.BackupTarget, credentials string,
+) error {
 	was, is := old.GetSpec(), t.GetSpec()
 	moved := was.GetUrl() != is.GetUrl() || was.GetEndpoint() != is.GetEndpoint() || was.GetHostKey() != is.GetHostKey()
 	if !moved && credentials == "" && was.GetRegion() == is.GetRegion() && was.GetCaPem() == is.GetCaPem() &&
@@ -260,7 +276,8 @@ func (s Targets) updateAccess(ctx context.Context, st *catalog.State, txn *catal
 		return nil
 	}
 	if moved && credentials == "" && !target.IsDirectory(is) {
-		return resource.Invalidf("backup target %s: the stored credentials are not sent to another location: specify them again", t.GetMeta().GetName())
+		return resource.Invalidf("backup target %s: the stored credentials are not sent to another location: specify them again",
+			t.GetMeta().GetName())
 	}
 	a, err := AccessOf(ctx, s.Env, st, old)
 	if err != nil {
@@ -276,7 +293,9 @@ func (s Targets) updateAccess(ctx context.Context, st *catalog.State, txn *catal
 }
 
 // RemoveBackupTarget deletes an unused target and its secrets.
-func (s Targets) RemoveBackupTarget(ctx context.Context, req *argonv1.RemoveBackupTargetRequest) (*argonv1.RemoveBackupTargetResponse, error) {
+func (s Targets) RemoveBackupTarget(
+	ctx context.Context, req *argonv1.RemoveBackupTargetRequest,
+) (*argonv1.RemoveBackupTargetResponse, error) {
 	return &argonv1.RemoveBackupTargetResponse{}, s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		t, err := find(catalog.KindBackupTarget, &st.BackupTargets, req)
 		if err != nil {

@@ -32,7 +32,8 @@ func (s Service) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 	ledger := s.Env.Ledgers.Of(st)
 	loads := ledger.Loads()
 	res := &argonv1.ShowBalanceResponse{
-		Balance: st.Cluster.GetSettings().GetBalance(), Running: running, BlockedReason: balance.WaitReason(st, now, s.Env.Lost()), Score: balance.Score(loads),
+		Balance: st.Cluster.GetSettings().GetBalance(), Running: running,
+		BlockedReason: balance.WaitReason(st, now, s.Env.Lost()), Score: balance.Score(loads),
 	}
 	for _, l := range loads {
 		if l.Runs || l.Keeps {
@@ -55,8 +56,10 @@ func (s Service) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 	if !balance.Enabled(st) {
 		first = balance.Options{Stays: func(*argonv1.Machine) string { return skipDisabled }}
 	}
-	moves, scores := balance.Forecast(ledger, maxListedMoves, first, balance.Options{Replicas: true, Stays: requested.Reason}, balance.Options{})
-	proposed := !balance.Enabled(st) // whether the remaining moves are only proposals: rebalancing is off, or an earlier machine move was skipped
+	moves, scores := balance.Forecast(ledger, maxListedMoves, first,
+		balance.Options{Replicas: true, Stays: requested.Reason}, balance.Options{})
+	// whether the remaining moves are only proposals: rebalancing is off, or an earlier machine move was skipped
+	proposed := !balance.Enabled(st)
 	for round, list := range moves {
 		for _, m := range list {
 			move := moveView(st, m)
@@ -110,8 +113,10 @@ func withRebalanceRequested(st *catalog.State, now time.Time) *catalog.State {
 func moveView(st *catalog.State, m balance.Move) *argonv1.BalanceMove {
 	return &argonv1.BalanceMove{
 		MachineName: record.QualifiedName(m.Machine), VolumeName: record.QualifiedName(m.Volume), ImageName: record.QualifiedName(m.Image),
-		FromServerName: resource.ServerName(st, m.From), ToServerName: resource.ServerName(st, m.To), Gain: 100 * m.Worth, Bytes: m.Bytes, ViolatedRule: m.FixesRule,
-		Improves: m.Effect.Quantity, FromBefore: m.Effect.FromBefore, FromAfter: m.Effect.FromAfter, ToBefore: m.Effect.ToBefore, ToAfter: m.Effect.ToAfter,
+		FromServerName: resource.ServerName(st, m.From), ToServerName: resource.ServerName(st, m.To),
+		Gain: 100 * m.Worth, Bytes: m.Bytes, ViolatedRule: m.FixesRule,
+		Improves: m.Effect.Quantity, FromBefore: m.Effect.FromBefore, FromAfter: m.Effect.FromAfter,
+		ToBefore: m.Effect.ToBefore, ToAfter: m.Effect.ToAfter,
 	}
 }
 
@@ -124,7 +129,8 @@ func (s Service) RunBalance(ctx context.Context, _ *argonv1.RunBalanceRequest) (
 	now := s.Env.Now()
 	st = withRebalanceRequested(st, now)
 	res := &argonv1.RunBalanceResponse{BlockedReason: balance.WaitReason(st, now, s.Env.Lost())}
-	for _, m := range balance.Find(s.Env.Ledgers.Of(st), balance.Options{MaxMoves: maxListedMoves, Replicas: true, Stays: balance.NewHolds(st, now).Reason}) {
+	for _, m := range balance.Find(s.Env.Ledgers.Of(st),
+		balance.Options{MaxMoves: maxListedMoves, Replicas: true, Stays: balance.NewHolds(st, now).Reason}) {
 		res.Moves = append(res.Moves, moveView(st, m))
 	}
 	if len(res.GetMoves()) == 0 {

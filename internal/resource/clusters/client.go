@@ -27,7 +27,9 @@ func (s Service) ListClients(ctx context.Context, req *argonv1.ListClientsReques
 	if err != nil {
 		return nil, err
 	}
-	all := resource.FromSlice(slices.Collect(st.Clients.Values()), func(c *argonv1.ClientCertificate) string { return resource.CreationKey(c, c.GetSerial()) })
+	all := resource.FromSlice(slices.Collect(st.Clients.Values()), func(c *argonv1.ClientCertificate) string {
+		return resource.CreationKey(c, c.GetSerial())
+	})
 	list, next, err := resource.Page(req, all, func(c *argonv1.ClientCertificate) bool {
 		return c.GetExpires().AsTime().After(s.Env.Now()) && (req.GetClient() == "" || c.GetClient() == req.GetClient())
 	})
@@ -95,8 +97,9 @@ func CertificateWarnings(st *catalog.State, now time.Time) (w []apiview.Warning)
 		if end.AsTime().Before(now) {
 			what = "expired"
 		}
-		w = append(w, apiview.About("certificate-expiry", s, record.Hintf("the certificate of server %s %s on %s: the server renews it automatically while it is running and can reach a voter; check its log",
-			s.GetMeta().GetName(), what, end.AsTime().UTC().Format(time.DateOnly))))
+		w = append(w, apiview.About("certificate-expiry", s,
+			record.Hintf("the certificate of server %s %s on %s: the server renews it automatically while it is running and can reach a voter; check its log",
+				s.GetMeta().GetName(), what, end.AsTime().UTC().Format(time.DateOnly))))
 	}
 	return w
 }
@@ -113,7 +116,8 @@ func caWarnings(st *catalog.State, now time.Time) []*argonv1.Hint {
 	}
 	warning := record.PrefixHint("CA rotation is blocked: ", waits[0])
 	if more := len(waits) - 1; more > 0 {
-		warning = record.Hint(fmt.Sprintf("%s; and %d more", warning.GetText(), more), resource.RemedyWith(resource.ActionShow, "cluster", "", "settings"))
+		warning = record.Hint(fmt.Sprintf("%s; and %d more", warning.GetText(), more),
+			resource.RemedyWith(resource.ActionShow, "cluster", "", "settings"))
 	}
 	return []*argonv1.Hint{warning}
 }
@@ -123,7 +127,9 @@ const maxRenewals = 50
 
 // certificateOwner returns the user to whom a new certificate belongs, or nil for a metrics-only
 // certificate. A caller who is not a cluster admin may only renew the certificate of the call.
-func (s Service) certificateOwner(ctx context.Context, st *catalog.State, req *argonv1.IssueClientCertificateRequest, ttl time.Duration) (*argonv1.User, error) {
+func (s Service) certificateOwner(
+	ctx context.Context, st *catalog.State, req *argonv1.IssueClientCertificateRequest, ttl time.Duration,
+) (*argonv1.User, error) {
 	switch {
 	case !resource.IsClusterAdmin(ctx, st) && !isRenewal(st, st.Clients.Get(resource.CallerFrom(ctx).Serial), req, ttl):
 		return nil, resource.Errorf(resource.ReasonNotAllowed, "only a cluster admin may create a client certificate")

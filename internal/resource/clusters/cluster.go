@@ -81,7 +81,8 @@ func (s Bootstrap) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1
 		return nil, err
 	}
 	if req.GetAddress() == "" || req.GetToken() == "" {
-		return nil, resource.Errorf(resource.ReasonInvalid, "joining requires a join token and the address of a server that has the vote role").
+		return nil, resource.Errorf(resource.ReasonInvalid,
+			"joining requires a join token and the address of a server that has the vote role").
 			Suggest(resource.Remedy(resource.ActionCreate, "token", ""))
 	}
 	return s.Local.Join(ctx, req)
@@ -136,7 +137,8 @@ func checkSettings(set *argonv1.Settings) error {
 		return resource.Invalidf("invalid rebalancing rate of %d bytes per second (want at least 1 MiB, or 0 for no limit)", rate)
 	}
 	if name, all := set.GetCpuModel(), record.ProcessorModels(); name != "" && all[name] == 0 {
-		return resource.Invalidf("unknown CPU model %.40q (want auto, v1 to v4, host, or one of %s)", name, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
+		return resource.Invalidf("unknown CPU model %.40q (want auto, v1 to v4, host, or one of %s)",
+			name, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
 	}
 	if p := set.GetCpuLevel(); !resource.IsKnownEnum(p) {
 		return resource.Invalidf("invalid CPU level %d (want auto, v1, v2, v3, v4 or host)", p)
@@ -226,7 +228,9 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 	res.Stores = resource.SortedRecords(&st.Stores)
 	res.VolumesTotal = uint32(st.Volumes.Len())
 	for v := range st.Volumes.Values() {
-		if health, _ := apiview.VolumeHealth(st, v); health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED || health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {
+		health, _ := apiview.VolumeHealth(st, v)
+		if health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED ||
+			health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {
 			res.VolumesDegraded++
 		}
 	}
@@ -291,7 +295,8 @@ func (s Service) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest)
 	if slices.Contains(mask, "lease") && set.GetLease().AsDuration() == 0 {
 		return nil, resource.Invalidf("invalid lease duration 0 (want at least 2s)")
 	}
-	if slices.Contains(mask, "replica_grace") && set.GetReplicaGrace().AsDuration() == 0 || slices.Contains(mask, "voter_grace") && set.GetVoterGrace().AsDuration() == 0 {
+	if slices.Contains(mask, "replica_grace") && set.GetReplicaGrace().AsDuration() == 0 ||
+		slices.Contains(mask, "voter_grace") && set.GetVoterGrace().AsDuration() == 0 {
 		return nil, resource.Invalidf("invalid grace period 0 (want at least 1s)")
 	}
 	if slices.Contains(mask, "cpu_overcommit") && set.GetCpuOvercommit() == 0 {
@@ -362,7 +367,9 @@ func (s Service) ListTokens(ctx context.Context, req *argonv1.ListTokensRequest)
 	if err != nil {
 		return nil, err
 	}
-	list, next, err := resource.Page(req, resource.FromSlice(tokens, func(t *argonv1.Token) string { return resource.CreationKey(t, t.GetId()) }), func(*argonv1.Token) bool { return true })
+	list, next, err := resource.Page(req,
+		resource.FromSlice(tokens, func(t *argonv1.Token) string { return resource.CreationKey(t, t.GetId()) }),
+		func(*argonv1.Token) bool { return true })
 	if err != nil {
 		return nil, err
 	}
@@ -383,7 +390,9 @@ func (s Service) DeleteToken(ctx context.Context, req *argonv1.DeleteTokenReques
 	return &argonv1.DeleteTokenResponse{}, nil
 }
 
-func (s Service) IssueClientCertificate(ctx context.Context, req *argonv1.IssueClientCertificateRequest) (*argonv1.IssueClientCertificateResponse, error) {
+func (s Service) IssueClientCertificate(
+	ctx context.Context, req *argonv1.IssueClientCertificateRequest,
+) (*argonv1.IssueClientCertificateResponse, error) {
 	if err := resource.CheckName("client", req.GetName()); err != nil {
 		return nil, err
 	}
@@ -407,7 +416,8 @@ func (s Service) IssueClientCertificate(ctx context.Context, req *argonv1.IssueC
 	if err != nil {
 		return nil, fmt.Errorf("issue certificate for client %s: %w", req.GetName(), err)
 	}
-	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", "", req.GetName(), "client-created", "client certificate issued by "+by)
+	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", "", req.GetName(), "client-created",
+		"client certificate issued by "+by)
 	return &argonv1.IssueClientCertificateResponse{
 		CertificatePem: pem, CaCertificatePem: record.CABundle(st.Cluster), Servers: apiAddresses(st),
 	}, nil

@@ -56,7 +56,8 @@ func (s Service) checkConsole(ctx context.Context, set *argonv1.Settings, mask [
 	}
 	old := st.Cluster.GetSettings()
 	next := withSettings(old, set, mask)
-	if err := cmp.Or(checkConsoleName(st, next.GetConsoleName()), checkACME(next), checkChallengePort(st, consoleip.ChallengePort(next))); err != nil {
+	if err := cmp.Or(checkConsoleName(st, next.GetConsoleName()), checkACME(next),
+		checkChallengePort(st, consoleip.ChallengePort(next))); err != nil {
 		return err
 	}
 	if next.GetConsoleIp() == "" || next.GetConsoleIp() == old.GetConsoleIp() {
@@ -89,7 +90,8 @@ func checkConsoleName(st *catalog.State, name string) error {
 	}
 	for s := range st.Servers.Values() {
 		if record.SameAddress(s.GetAddress(), name) {
-			return resource.Errorf(resource.ReasonInUse, "console name %s is the address of server %s: choose another name", name, s.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonInUse,
+				"console name %s is the address of server %s: choose another name", name, s.GetMeta().GetName())
 		}
 	}
 	return nil
@@ -119,7 +121,8 @@ func checkACME(set *argonv1.Settings) error {
 		}
 		return nil
 	}
-	if u, err := url.Parse(directory); err != nil || u.Scheme != "https" || u.Host == "" || u.User != nil || len(directory) > maxACMETextBytes {
+	if u, err := url.Parse(directory); err != nil || u.Scheme != "https" || u.Host == "" || u.User != nil ||
+		len(directory) > maxACMETextBytes {
 		return resource.Invalidf("invalid ACME directory (want an https URL without credentials)")
 	}
 	if set.GetConsoleName() == "" {
@@ -145,7 +148,8 @@ func checkChallengePort(st *catalog.State, port uint32) error {
 		return resource.Errorf(resource.ReasonInUse, "ACME challenge port %d is reserved for the cluster: choose another port", port)
 	}
 	for m := range st.MachinesAt(port) {
-		if slices.ContainsFunc(m.GetSpec().GetPorts(), func(p *argonv1.PublishedPort) bool { return p.GetClusterPort() == port && !p.GetUdp() }) {
+		if slices.ContainsFunc(m.GetSpec().GetPorts(),
+			func(p *argonv1.PublishedPort) bool { return p.GetClusterPort() == port && !p.GetUdp() }) {
 			return resource.Errorf(resource.ReasonInUse, "ACME challenge port %d is published by %s", port, volumes.DescribeOwner(m))
 		}
 	}
@@ -159,7 +163,9 @@ func checkChallengePort(st *catalog.State, port uint32) error {
 }
 
 // SetConsoleCertificate installs the administrator's certificate for browsers, or removes it.
-func (s Service) SetConsoleCertificate(ctx context.Context, req *argonv1.SetConsoleCertificateRequest) (_ *argonv1.SetConsoleCertificateResponse, err error) {
+func (s Service) SetConsoleCertificate(
+	ctx context.Context, req *argonv1.SetConsoleCertificateRequest,
+) (_ *argonv1.SetConsoleCertificateResponse, err error) {
 	env := s.Env
 	var c consolecert.Certificate
 	if req.GetCertificatePem() != "" || req.GetKeyPem() != "" {

@@ -49,7 +49,9 @@ func (s Events) ListEvents(ctx context.Context, req *argonv1.ListEventsRequest) 
 	return res, err
 }
 
-func (s Events) WatchEvents(ctx context.Context, req *argonv1.WatchEventsRequest, stream resource.Sender[argonv1.WatchEventsResponse]) error {
+func (s Events) WatchEvents(
+	ctx context.Context, req *argonv1.WatchEventsRequest, stream resource.Sender[argonv1.WatchEventsResponse],
+) error {
 	if _, err := s.Env.CurrentState(ctx); err != nil {
 		return err
 	}

@@ -24,7 +24,9 @@ type Catalog struct {
 }
 
 // FollowCatalog streams the catalog records that concern the calling server, and no others.
-func (s Catalog) FollowCatalog(ctx context.Context, stream resource.Stream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
+func (s Catalog) FollowCatalog(
+	ctx context.Context, stream resource.Stream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse],
+) error {
 	if id := resource.CallerScope(ctx, s.Env.View.State()).ConfinedTo; id != "" {
 		if !s.Followers.Acquire(id, 1, MaxFollowStreams) {
 			return resource.Errorf(resource.ReasonUnavailable, "server %s has too many catalog streams (limit: %d)", id, MaxFollowStreams)

@@ -56,9 +56,11 @@ func (s Service) setHaPaused(ctx context.Context, paused bool) (*argonv1.HaStatu
 	}
 	by := resource.CallerName(st, s.Env.EntryServer(ctx), resource.CallerFrom(ctx))
 	if paused {
-		s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_WARNING, "cluster", c.GetId(), c.GetName(), "ha-paused", "fencing and failover suspended by "+by)
+		s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_WARNING, "cluster", c.GetId(), c.GetName(), "ha-paused",
+			"fencing and failover suspended by "+by)
 	} else {
-		s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "ha-resumed", "fencing and failover restored by "+by)
+		s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "ha-resumed",
+			"fencing and failover restored by "+by)
 	}
 	if st, err = s.Env.CurrentState(ctx); err != nil {
 		return nil, err

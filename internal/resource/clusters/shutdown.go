@@ -26,7 +26,8 @@ func (s Service) ShutDownCluster(ctx context.Context, _ *argonv1.ShutDownCluster
 		return nil, resource.QuorumError(ctx, err)
 	}
 	if !repeated {
-		s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "cluster-shutdown-started", "stopping all workloads by priority")
+		s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(),
+			"cluster-shutdown-started", "stopping all workloads by priority")
 	}
 	st = st.Clone()
 	st.Cluster = c
@@ -34,7 +35,9 @@ func (s Service) ShutDownCluster(ctx context.Context, _ *argonv1.ShutDownCluster
 }
 
 // CancelClusterShutdown lets the workloads that a shutdown has stopped start again.
-func (s Service) CancelClusterShutdown(ctx context.Context, _ *argonv1.CancelClusterShutdownRequest) (*argonv1.CancelClusterShutdownResponse, error) {
+func (s Service) CancelClusterShutdown(
+	ctx context.Context, _ *argonv1.CancelClusterShutdownRequest,
+) (*argonv1.CancelClusterShutdownResponse, error) {
 	res := &argonv1.CancelClusterShutdownResponse{}
 	c, err := s.Env.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) {
 		if res.Canceled = record.ShuttingDown(c); res.Canceled {
@@ -45,7 +48,8 @@ func (s Service) CancelClusterShutdown(ctx context.Context, _ *argonv1.CancelClu
 		return nil, resource.QuorumError(ctx, err)
 	}
 	if res.GetCanceled() {
-		s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(), "cluster-shutdown-canceled", "shutdown canceled; starting workloads by priority")
+		s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", c.GetId(), c.GetName(),
+			"cluster-shutdown-canceled", "shutdown canceled; starting workloads by priority")
 	}
 	return res, nil
 }

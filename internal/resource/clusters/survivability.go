@@ -35,9 +35,11 @@ func survivability(st *catalog.State, reserve *argonv1.SpareCapacity) *argonv1.S
 		t.addStore(s)
 	}
 	if reserve.GetMoreUnknown() {
-		t.lower(int(reserve.GetServers()), argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN, "the cluster is too large to check capacity for more")
+		t.lower(int(reserve.GetServers()), argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN,
+			"the cluster is too large to check capacity for more")
 	} else {
-		t.lower(int(reserve.GetServers()), argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_CAPACITY, "too few servers, CPUs or memory would be left for the workloads")
+		t.lower(int(reserve.GetServers()), argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_CAPACITY,
+			"too few servers, CPUs or memory would be left for the workloads")
 	}
 	if !severalZones(st) {
 		clear(t.zones)
@@ -105,7 +107,8 @@ func (t *tolerance) addVolume(v *argonv1.Volume) {
 		}
 	}
 	up := t.require(servers, 1)
-	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "volume %s is in sync on %s", record.QualifiedName(v), english.Plural(up, "server", ""))
+	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "volume %s is in sync on %s",
+		record.QualifiedName(v), english.Plural(up, "server", ""))
 }
 
 // addStore adds the monitors and the replicas of the deployed Ceph store. It assumes that any set of
@@ -145,7 +148,8 @@ func (t *tolerance) addImage(i *argonv1.Image) {
 		}
 	}
 	up := t.require(servers, 1)
-	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "image %s is on %s", record.QualifiedName(i), english.Plural(up, "server", ""))
+	t.lower(up-1, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS, "image %s is on %s", record.QualifiedName(i),
+		english.Plural(up, "server", ""))
 }
 
 // outerZone returns a server's outermost zone, or "none" if it has no zone. These names match the

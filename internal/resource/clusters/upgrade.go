@@ -19,7 +19,10 @@ func (s Bootstrap) CheckUpgrade(ctx context.Context, _ *argonv1.CheckUpgradeRequ
 		return nil, err
 	}
 	reasons := upgradeBlockers(status)
-	return &argonv1.CheckUpgradeResponse{Ready: len(reasons) == 0, Reasons: resource.Texts(reasons), Hints: resource.Actionable(reasons...), Order: upgradeOrder(status)}, nil
+	return &argonv1.CheckUpgradeResponse{
+		Ready: len(reasons) == 0, Reasons: resource.Texts(reasons), Hints: resource.Actionable(reasons...),
+		Order: upgradeOrder(status),
+	}, nil
 }
 
 // upgradeBlockers returns the reasons not to restart another server now.
@@ -34,7 +37,8 @@ func upgradeBlockers(s *argonv1.StatusResponse) []*argonv1.Hint {
 		}
 	}
 	if n := s.GetVolumesDegraded(); n > 0 {
-		why = append(why, record.Hint(fmt.Sprintf("%d of %s not healthy", n, english.Plural(int(s.GetVolumesTotal()), "volume", "")), resource.Remedy(resource.ActionList, "volume", "")))
+		why = append(why, record.Hint(fmt.Sprintf("%d of %s not healthy", n,
+			english.Plural(int(s.GetVolumesTotal()), "volume", "")), resource.Remedy(resource.ActionList, "volume", "")))
 	}
 	if s.GetLeaderId() == "" {
 		why = append(why, record.Hint("the cluster has no leader"))
@@ -47,7 +51,9 @@ func upgradeOrder(s *argonv1.StatusResponse) []*argonv1.CheckUpgradeResponse_Ste
 	var steps, last []*argonv1.CheckUpgradeResponse_Step
 	for _, v := range s.GetServers() {
 		meta := v.GetServer().GetMeta()
-		step := &argonv1.CheckUpgradeResponse_Step{Server: meta.GetName(), Version: v.GetServer().GetVersion(), Leader: meta.GetId() == s.GetLeaderId()}
+		step := &argonv1.CheckUpgradeResponse_Step{
+			Server: meta.GetName(), Version: v.GetServer().GetVersion(), Leader: meta.GetId() == s.GetLeaderId(),
+		}
 		if step.GetLeader() {
 			last = append(last, step)
 		} else {

@@ -52,7 +52,8 @@ func Parse(chainPEM, keyPEM []byte, now time.Time) (*tls.Certificate, error) {
 	case len(leaf.ExtKeyUsage) > 0 && !slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageServerAuth):
 		return nil, errors.New("certificate is not valid for TLS server authentication")
 	case !browsersAccept(leaf.PublicKey):
-		return nil, fmt.Errorf("browsers do not accept this %v key (want ECDSA P-256 or P-384, or RSA of at least %d bits)", leaf.PublicKeyAlgorithm, minRSABits)
+		return nil, fmt.Errorf("browsers do not accept this %v key (want ECDSA P-256 or P-384, or RSA of at least %d bits)",
+			leaf.PublicKeyAlgorithm, minRSABits)
 	}
 	if _, err := x509.ParseCertificates(slices.Concat(pair.Certificate[1:]...)); err != nil {
 		return nil, fmt.Errorf("parse intermediate certificates: %w", err)
@@ -122,8 +123,11 @@ func Warnings(c *argonv1.Cluster, now time.Time) (warnings []string) {
 	case end.Sub(now) < record.CertificateExpiryWarning && (uploaded || status.GetCertificateProblem() != ""):
 		warnings = append(warnings, "the console certificate expires on "+end.Format(time.DateOnly))
 	}
-	if names := status.GetCertificateNames(); uploaded && host != "" && !slices.Contains(names, host) && (&x509.Certificate{DNSNames: names}).VerifyHostname(host) != nil {
-		warnings = append(warnings, fmt.Sprintf("the console certificate is not valid for %s, so browsers get a certificate from the cluster CA", host))
+	names := status.GetCertificateNames()
+	if uploaded && host != "" && !slices.Contains(names, host) &&
+		(&x509.Certificate{DNSNames: names}).VerifyHostname(host) != nil {
+		warnings = append(warnings,
+			fmt.Sprintf("the console certificate is not valid for %s, so browsers get a certificate from the cluster CA", host))
 	}
 	return warnings
 }

@@ -48,7 +48,9 @@ func (s Service) ImportImage(ctx context.Context, stream importStream) error {
 		return err
 	}
 	if st.Servers.Get(s.Env.ServerID).GetWitness() {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and stores no images: import on another server", resource.Object{Kind: "server", Name: resource.ServerName(st, s.Env.ServerID)})
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s is a witness and stores no images: import on another server",
+			resource.Object{Kind: "server", Name: resource.ServerName(st, s.Env.ServerID)})
 	}
 	if _, ok := resource.ByName(&st.Images, header.GetName()); ok && !header.GetAutomatic() {
 		return resource.AlreadyExists("image", header.GetName())
@@ -102,7 +104,8 @@ func (s Service) ImportImage(ctx context.Context, stream importStream) error {
 	if record == nil {
 		return resource.NotFound("image", header.GetName()) // removed concurrently
 	}
-	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "image", id, record.GetMeta().GetName(), "image-imported", "imported from "+record.GetSource())
+	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "image", id, record.GetMeta().GetName(), "image-imported",
+		"imported from "+record.GetSource())
 	return stream.Send(&argonv1.ImportImageResponse{
 		Phase: "done", DoneBytes: record.GetSizeBytes(), TotalBytes: record.GetSizeBytes(), Image: record,
 	})
@@ -113,7 +116,8 @@ func declareArchitecture(staged *image.Staged, header *argonv1.ImportImageReques
 	switch a := header.GetArchitecture(); {
 	case a == argonv1.Architecture_ARCHITECTURE_UNSPECIFIED:
 	case len(staged.Architectures) > 0 && !slices.Contains(staged.Architectures, a):
-		return resource.Invalidf("image %s is for %s, not %s", header.GetName(), record.FormatArchitectures(staged.Architectures), record.FormatEnum(a))
+		return resource.Invalidf("image %s is for %s, not %s",
+			header.GetName(), record.FormatArchitectures(staged.Architectures), record.FormatEnum(a))
 	default:
 		staged.Architectures = []argonv1.Architecture{a}
 	}
@@ -133,7 +137,8 @@ func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, err
 		return nil, err
 	}
 	if header.GetSha256() != "" && !SHA256Pattern.MatchString(header.GetSha256()) {
-		return nil, resource.Invalidf("image %s: invalid SHA-256 checksum %q (want 64 hexadecimal digits)", header.GetName(), header.GetSha256())
+		return nil, resource.Invalidf("image %s: invalid SHA-256 checksum %q (want 64 hexadecimal digits)",
+			header.GetName(), header.GetSha256())
 	}
 	if !resource.IsKnownEnum(header.GetArchitecture()) {
 		return nil, resource.Invalidf("image %s: invalid architecture %d", header.GetName(), header.GetArchitecture())
@@ -258,13 +263,18 @@ func (s Service) RemoveImage(ctx context.Context, req *argonv1.RemoveImageReques
 			return err
 		}
 		for app := range st.AppsFrom(i.GetMeta().GetId()) {
-			return resource.Errorf(resource.ReasonInUse, "%s is in use by app %s: remove the app first, or update it to another image", resource.Object{Kind: "image", Name: name}, app.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonInUse,
+				"%s is in use by app %s: remove the app first, or update it to another image",
+				resource.Object{Kind: "image", Name: name}, app.GetMeta().GetName())
 		}
 		if app := appNeedingRollbackImage(st, i.GetMeta().GetId()); app != nil {
-			return resource.Errorf(resource.ReasonInUse, "%s may be needed to roll back app %s: wait until its update finishes", resource.Object{Kind: "image", Name: name}, app.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonInUse,
+				"%s may be needed to roll back app %s: wait until its update finishes",
+				resource.Object{Kind: "image", Name: name}, app.GetMeta().GetName())
 		}
 		if user := bootImageUser(st, i); user != "" {
-			return resource.Errorf(resource.ReasonInUse, "%s is in use by %s for direct kernel boot", resource.Object{Kind: "image", Name: name}, user)
+			return resource.Errorf(resource.ReasonInUse, "%s is in use by %s for direct kernel boot",
+				resource.Object{Kind: "image", Name: name}, user)
 		}
 		txn.Serialize(st.Revision) // An app may be starting to use the image.
 		based := lineage.OnImage(st, i.GetMeta().GetId())
@@ -273,7 +283,9 @@ func (s Service) RemoveImage(ctx context.Context, req *argonv1.RemoveImageReques
 			return nil
 		}
 		if !req.GetFlatten() {
-			return resource.Errorf(resource.ReasonInUse, "%s based on %s: remove each such volume first, or make it independent of the image with --flatten", lineage.DescribeClones(based), resource.Object{Kind: "image", Name: name})
+			return resource.Errorf(resource.ReasonInUse,
+				"%s based on %s: remove each such volume first, or make it independent of the image with --flatten",
+				lineage.DescribeClones(based), resource.Object{Kind: "image", Name: name})
 		}
 		i = proto.CloneOf(i)
 		i.Removing = true

@@ -48,7 +48,8 @@ func (s Service) Resolve(ctx context.Context, st *catalog.State, source string, 
 	}
 	r := Resolution{Image: cached(st, ref), ref: ref}
 	if r.Image == nil && policy == argonv1.PullPolicy_PULL_POLICY_NEVER {
-		return r, resource.Errorf(resource.ReasonNotFound, "%s is not in the cluster, and the pull policy is never", resource.Object{Kind: "image", Name: source})
+		return r, resource.Errorf(resource.ReasonNotFound, "%s is not in the cluster, and the pull policy is never",
+			resource.Object{Kind: "image", Name: source})
 	}
 	if !needsLookup(r.Image, ref, policy) {
 		return r, nil
@@ -57,7 +58,10 @@ func (s Service) Resolve(ctx context.Context, st *catalog.State, source string, 
 	case err != nil && (policy == argonv1.PullPolicy_PULL_POLICY_ALWAYS || ctx.Err() != nil):
 		return r, registryError(ref.Host, fmt.Errorf("look up image %s: %w", source, err))
 	case err != nil:
-		r.Warnings = []string{fmt.Sprintf("using image %s, which may be out of date: look up %s: %s", r.Image.GetMeta().GetName(), source, oneLine(err))}
+		r.Warnings = []string{
+			fmt.Sprintf("using image %s, which may be out of date: look up %s: %s",
+				r.Image.GetMeta().GetName(), source, oneLine(err)),
+		}
 	case r.latest != r.Image.GetSourceDigest():
 		r.Image = nil
 	}
@@ -98,7 +102,9 @@ func (s Service) PullImage(ctx context.Context, req *argonv1.PullImageRequest, s
 }
 
 // Pull is like PullImage, but returns the last message.
-func (s Service) Pull(ctx context.Context, req *argonv1.PullImageRequest, progress func(*argonv1.PullImageResponse) error) (*argonv1.PullImageResponse, error) {
+func (s Service) Pull(
+	ctx context.Context, req *argonv1.PullImageRequest, progress func(*argonv1.PullImageResponse) error,
+) (*argonv1.PullImageResponse, error) {
 	st, err := s.Env.CurrentState(ctx)
 	if err != nil {
 		return nil, err
@@ -153,7 +159,8 @@ func registryError(host string, err error) error {
 		return resource.Errorf(resource.ReasonUnsuitable, "%w: %s requires a valid login, or has no such image", err, is).
 			Suggest(resource.Remedy(resource.ActionReadHelp, "registry", ""))
 	case errors.As(err, new(*url.Error)):
-		return resource.Errorf(resource.ReasonUnsuitable, "connect to %s: %s", is, oneLine(err)).Suggest(resource.Remedy(resource.ActionReadHelp, "registry", ""))
+		return resource.Errorf(resource.ReasonUnsuitable, "connect to %s: %s", is, oneLine(err)).
+			Suggest(resource.Remedy(resource.ActionReadHelp, "registry", ""))
 	}
 	return err
 }

@@ -75,7 +75,8 @@ func checkRegistry(req *argonv1.SetRegistryRequest) (*argonv1.Registry, error) {
 	case (user == "") != (req.GetPassword() == ""):
 		return nil, resource.Invalidf("%s: a user name and a password must be given together", is)
 	case len(user) > maxUsernameBytes || strings.Contains(user, ":") || strings.ContainsFunc(user, unicode.IsControl):
-		return nil, resource.Invalidf("%s: invalid user name (want at most %d bytes, without colons or control characters)", is, maxUsernameBytes)
+		return nil, resource.Invalidf("%s: invalid user name (want at most %d bytes, without colons or control characters)",
+			is, maxUsernameBytes)
 	case len(req.GetPassword())+len(ca) > maxLoginBytes:
 		return nil, resource.Invalidf("%s: the password and the CA certificates exceed %d KiB", is, maxLoginBytes>>10)
 	case ca != "" && (!x509.NewCertPool().AppendCertsFromPEM([]byte(ca)) || strings.Contains(ca, "PRIVATE KEY")):
@@ -109,7 +110,8 @@ func (s Service) tryLogin(ctx context.Context, r *argonv1.Registry, password str
 	defer cancel()
 	login := image.Login{Username: r.GetUsername(), Password: password, CAPEM: r.GetCaPem(), PlainHTTP: r.GetPlainHttp()}
 	if err := s.Env.Images.Registries().CheckLogin(ctx, r.GetHost(), login); err != nil {
-		return resource.Errorf(resource.ReasonUnsuitable, "log in to %s: %s", resource.Object{Kind: "registry", Name: r.GetHost()}, oneLine(err)).Suggest(resource.RemediesOf(err)...)
+		return resource.Errorf(resource.ReasonUnsuitable, "log in to %s: %s",
+			resource.Object{Kind: "registry", Name: r.GetHost()}, oneLine(err)).Suggest(resource.RemediesOf(err)...)
 	}
 	return nil
 }

@@ -25,7 +25,9 @@ func (s Service) EnsureURL(
 			return i.GetMeta(), false, nil
 		}
 		if i.GetMeta().GetName() == name {
-			return nil, false, resource.Errorf(resource.ReasonExists, "%s already exists and was imported from %s, a different source: import the URL under another name", resource.Object{Kind: "image", Name: name}, fetch.Redact(i.GetSource()))
+			return nil, false, resource.Errorf(resource.ReasonExists,
+				"%s already exists and was imported from %s, a different source: import the URL under another name",
+				resource.Object{Kind: "image", Name: name}, fetch.Redact(i.GetSource()))
 		}
 	}
 	if err := fetch.CheckURL(url, ""); err != nil {

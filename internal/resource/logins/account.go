@@ -20,7 +20,8 @@ func (s Service) localAccount(ctx context.Context, name string) (*argonv1.User, 
 	u, err := access.Account(ctx, s.Env, name)
 	if u.GetOidc() != nil {
 		st := s.Env.CachedState(ctx)
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "user %s logs in through the identity provider at %s", u.GetMeta().GetName(), ConsoleURL(st, st.Servers.Get(s.Env.ServerID)))
+		return nil, resource.Errorf(resource.ReasonUnsuitable, "user %s logs in through the identity provider at %s",
+			u.GetMeta().GetName(), ConsoleURL(st, st.Servers.Get(s.Env.ServerID)))
 	}
 	return u, err
 }
@@ -44,7 +45,9 @@ func (s Service) confirm(ctx context.Context, u *argonv1.User, password string) 
 }
 
 // changeAccount changes how a user logs in, and ends the user's other sessions.
-func (s Service) changeAccount(ctx context.Context, name, currentPassword string, change func(*catalog.State, *catalog.Txn, *argonv1.User) error) error {
+func (s Service) changeAccount(
+	ctx context.Context, name, currentPassword string, change func(*catalog.State, *catalog.Txn, *argonv1.User) error,
+) error {
 	confirmed, err := s.localAccount(ctx, name)
 	if err != nil {
 		return err

@@ -39,7 +39,9 @@ const (
 
 // issue completes the credential c for a user, adds it to a transaction, and returns its token. It
 // also deletes expired credentials, which therefore need no background task.
-func (s Service) issue(ctx context.Context, st *catalog.State, txn *catalog.Txn, u *argonv1.User, c *argonv1.Credential, ttl time.Duration) (token string, err error) {
+func (s Service) issue(
+	ctx context.Context, st *catalog.State, txn *catalog.Txn, u *argonv1.User, c *argonv1.Credential, ttl time.Duration,
+) (token string, err error) {
 	now := s.Env.Now()
 	var expired, own []*argonv1.Credential
 	for old := range st.Credentials.Values() {
@@ -51,7 +53,8 @@ func (s Service) issue(ctx context.Context, st *catalog.State, txn *catalog.Txn,
 	}
 	if len(own) >= maxCredentials {
 		if c.GetType() == typeToken {
-			return "", resource.Errorf(resource.ReasonTooMany, "user %s has %d API tokens: remove one first", u.GetMeta().GetName(), len(own))
+			return "", resource.Errorf(resource.ReasonTooMany, "user %s has %d API tokens: remove one first",
+				u.GetMeta().GetName(), len(own))
 		}
 		txn.Delete(own[0])
 	}
@@ -85,8 +88,10 @@ func (s Service) delegate(ctx context.Context, u *argonv1.User, c *argonv1.Crede
 // checkMayDelegate prevents an API token from outliving its expiry by creating other credentials. A
 // cluster admin is exempt, being able to create users anyway.
 func checkMayDelegate(ctx context.Context, st *catalog.State) error {
-	if resource.CallerFrom(ctx).Kind == resource.Bearer && callerCredential(ctx, st).GetType() != typeSession && !resource.IsClusterAdmin(ctx, st) {
-		return resource.Errorf(resource.ReasonNotAllowed, "an API token cannot create or change credentials").Suggest(resource.Remedy(resource.ActionLogIn, "session", ""))
+	if resource.CallerFrom(ctx).Kind == resource.Bearer && callerCredential(ctx, st).GetType() != typeSession &&
+		!resource.IsClusterAdmin(ctx, st) {
+		return resource.Errorf(resource.ReasonNotAllowed, "an API token cannot create or change credentials").
+			Suggest(resource.Remedy(resource.ActionLogIn, "session", ""))
 	}
 	return nil
 }

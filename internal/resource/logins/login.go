@@ -40,7 +40,9 @@ type proof func(*catalog.State, *catalog.Txn) (*argonv1.User, error)
 // GetLoginOptions returns what a client needs before it logs in.
 func (s Service) GetLoginOptions(ctx context.Context, _ *argonv1.GetLoginOptionsRequest) (*argonv1.GetLoginOptionsResponse, error) {
 	c := s.Env.CachedState(ctx).Cluster
-	return &argonv1.GetLoginOptionsResponse{ClusterName: c.GetName(), Oidc: c.GetIdentityProvider() != nil, CaCertificatePem: record.CABundle(c)}, nil
+	return &argonv1.GetLoginOptionsResponse{
+		ClusterName: c.GetName(), Oidc: c.GetIdentityProvider() != nil, CaCertificatePem: record.CABundle(c),
+	}, nil
 }
 
 // Login verifies a password, a login link or an OIDC grant, and creates a session.
@@ -69,7 +71,8 @@ func (s Service) Login(ctx context.Context, req *argonv1.LoginRequest) (*argonv1
 
 func (s Service) limit(buckets ...authn.Bucket) error {
 	if wait := s.Limiter.Take(s.Env.Now(), buckets...); wait > 0 {
-		return resource.Errorf(resource.ReasonRateLimited, "too many login attempts: try again in %v", wait.Truncate(time.Second)+time.Second)
+		return resource.Errorf(resource.ReasonRateLimited, "too many login attempts: try again in %v",
+			wait.Truncate(time.Second)+time.Second)
 	}
 	return nil
 }

@@ -14,7 +14,8 @@ import (
 
 // CheckpointForBackup takes a checkpoint that is removed when the backup job ends.
 func (s Service) CheckpointForBackup(ctx context.Context, machine, jobID string) (*argonv1.Checkpoint, error) {
-	c, err := s.requestCheckpoint(ctx, machine, "backup-"+strings.ToLower(catalog.NewID()), jobID, argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL)
+	c, err := s.requestCheckpoint(ctx, machine, "backup-"+strings.ToLower(catalog.NewID()), jobID,
+		argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL)
 	if err == nil {
 		_, err = s.awaitCheckpoint(ctx, c, func(*catalog.State) bool { return true })
 	}
@@ -25,7 +26,8 @@ func (s Service) CheckpointForBackup(ctx context.Context, machine, jobID string)
 // is the stopped machine that m replaces, or nil. The state must already have m's volumes.
 func PlanRestore(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
 	name, s := m.GetMeta().GetName(), m.GetSpec()
-	if err := cmp.Or(checkSpec(name, s), CheckPortsFree(st, name, s.GetPorts()), networks.CheckMACsFree(st, name, s.GetNetworks())); err != nil {
+	if err := cmp.Or(checkSpec(name, s), CheckPortsFree(st, name, s.GetPorts()),
+		networks.CheckMACsFree(st, name, s.GetNetworks())); err != nil {
 		return err
 	}
 	s.Networks = workload.Interfaces(m.GetMeta().GetId(), s.GetNetworks(), nil)

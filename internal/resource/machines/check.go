@@ -35,7 +35,8 @@ func checkMachine(req *argonv1.CreateMachineRequest) error {
 		return err
 	}
 	volumes := req.GetSpec().GetVolumeIds()
-	installs := req.GetCd() != "" || req.GetFloppy() != "" || req.GetSpec().GetDirectBoot() != nil || hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0)
+	installs := req.GetCd() != "" || req.GetFloppy() != "" || req.GetSpec().GetDirectBoot() != nil ||
+		hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0)
 	own := req.GetImage() != "" || installs && len(volumes) == 0
 	disks, places := len(volumes), hardware.MaxDisks(req.GetSpec().GetModel())
 	if own {
@@ -73,7 +74,8 @@ func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
 		port := record.FormatPort(p.GetClusterPort(), p.GetUdp())
 		bound := record.PortAddress(p)
 		if p.GetAddress() != "" && !validPortAddress(bound) {
-			return resource.Invalidf("machine %s: port %s: invalid address %.50q (want a server's IP address, 127.0.0.1, ::1, 0.0.0.0 or ::)", machine, port, p.GetAddress())
+			return resource.Invalidf("machine %s: port %s: invalid address %.50q (want a server's IP address, 127.0.0.1, ::1, 0.0.0.0 or ::)",
+				machine, port, p.GetAddress())
 		}
 		if slices.ContainsFunc(seen[port], func(a netip.Addr) bool { return network.Binds(a, bound) || network.Binds(bound, a) }) {
 			return resource.Invalidf("machine %s: port %s is published twice", machine, port)
@@ -152,12 +154,16 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 		if port := consoleip.ChallengePort(st.Cluster.GetSettings()); port != 0 && port == p.GetClusterPort() && !p.GetUdp() {
 			return resource.Errorf(resource.ReasonInUse, "%s: port %s is reserved for ACME challenges: publish another port", is, word)
 		}
-		if store := cephrecord.DeployedStore(st); store != nil && !p.GetUdp() && slices.Contains(cephrecord.Ports(), uint16(p.GetClusterPort())) {
-			return resource.Errorf(resource.ReasonInUse, "%s: port %s is reserved for the Ceph daemons of store %s: publish another port", is, word, store.GetMeta().GetName())
+		store := cephrecord.DeployedStore(st)
+		if store != nil && !p.GetUdp() && slices.Contains(cephrecord.Ports(), uint16(p.GetClusterPort())) {
+			return resource.Errorf(resource.ReasonInUse,
+				"%s: port %s is reserved for the Ceph daemons of store %s: publish another port",
+				is, word, store.GetMeta().GetName())
 		}
 		for _, s := range resource.SortedRecords(&st.Servers) {
 			if what := reservedPortUse(s, p); what != "" {
-				return resource.Errorf(resource.ReasonInUse, "%s: port %s is used by server %s for %s: publish another port", is, word, s.GetMeta().GetName(), what)
+				return resource.Errorf(resource.ReasonInUse,
+					"%s: port %s is used by server %s for %s: publish another port", is, word, s.GetMeta().GetName(), what)
 			}
 		}
 		if owner := OtherPublisher(st, machine, p); owner != "" {

@@ -61,7 +61,9 @@ func (s Service) CheckpointMachine(ctx context.Context, req *argonv1.CheckpointM
 }
 
 // requestCheckpoint creates a pending checkpoint and the volume for its memory.
-func (s Service) requestCheckpoint(ctx context.Context, machine, name, backupJobID string, purpose argonv1.CheckpointPurpose) (*argonv1.Checkpoint, error) {
+func (s Service) requestCheckpoint(
+	ctx context.Context, machine, name, backupJobID string, purpose argonv1.CheckpointPurpose,
+) (*argonv1.Checkpoint, error) {
 	var c *argonv1.Checkpoint
 	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		m, err := virtualMachine(st, machine)
@@ -77,7 +79,8 @@ func (s Service) requestCheckpoint(ctx context.Context, machine, name, backupJob
 		var memory *argonv1.Volume
 		ids := workload.CheckpointIDs{Checkpoint: catalog.NewID(), Memory: catalog.NewID()}
 		if c, memory, err = workload.NewCheckpoint(st, m, name, purpose, ids, s.Env.Now()); err != nil {
-			return resource.Errorf(resource.ReasonNoCapacity, "create a checkpoint of %s: %w", resource.Object{Kind: "machine", Name: machine}, err)
+			return resource.Errorf(resource.ReasonNoCapacity, "create a checkpoint of %s: %w",
+				resource.Object{Kind: "machine", Name: machine}, err)
 		}
 		// Write the machine's record as well, so that concurrent checkpoint requests for the
 		// machine conflict.
@@ -100,23 +103,32 @@ func checkCanCheckpoint(st *catalog.State, m *argonv1.Machine) error {
 	case record.ToSuspend(m):
 		return resource.Errorf(resource.ReasonSuspended, "%s is suspended or being suspended", resource.Object{Kind: "machine", Name: name})
 	case m.GetAssignment().GetMigration() != nil:
-		return resource.Errorf(resource.ReasonBusy, "%s is being migrated to server %s: wait until the migration finishes", resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, m.GetAssignment().GetMigration().GetToServerId()))
+		return resource.Errorf(resource.ReasonBusy,
+			"%s is being migrated to server %s: wait until the migration finishes",
+			resource.Object{Kind: "machine", Name: name},
+			resource.ServerName(st, m.GetAssignment().GetMigration().GetToServerId()))
 	case isPaused(m):
 		return pausedError(m)
 	case !record.ToRun(m) || !record.Running(m):
-		return resource.Errorf(resource.ReasonNotRunning, "%s is %s: only a running machine's memory can be saved", resource.Object{Kind: "machine", Name: name}, stateWord(m))
+		return resource.Errorf(resource.ReasonNotRunning, "%s is %s: only a running machine's memory can be saved",
+			resource.Object{Kind: "machine", Name: name}, stateWord(m))
 	case !hardware.Migratable(m.GetSpec()):
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: cannot save the memory of a machine with %s", resource.Object{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec()))
+		return resource.Errorf(resource.ReasonUnsuitable, "%s: cannot save the memory of a machine with %s",
+			resource.Object{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec()))
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):
-		return resource.Errorf(resource.ReasonServerDown, "%s: its server %s is down", resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, m.GetAssignment().GetServerId()))
+		return resource.Errorf(resource.ReasonServerDown, "%s: its server %s is down",
+			resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, m.GetAssignment().GetServerId()))
 	}
 	if c := workload.PendingCheckpoint(st, m); c != nil {
-		return resource.Errorf(resource.ReasonBusy, "%s: checkpoint %s is already in progress: wait until it finishes", resource.Object{Kind: "machine", Name: name}, c.GetMeta().GetName())
+		return resource.Errorf(resource.ReasonBusy, "%s: checkpoint %s is already in progress: wait until it finishes",
+			resource.Object{Kind: "machine", Name: name}, c.GetMeta().GetName())
 	}
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v := st.Volumes.Get(id)
 		if len(v.GetSnapshots()) >= volumes.MaxSnapshots {
-			return resource.Errorf(resource.ReasonTooMany, "%s has reached the limit of %d snapshots: remove snapshots or checkpoints", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, volumes.MaxSnapshots)
+			return resource.Errorf(resource.ReasonTooMany,
+				"%s has reached the limit of %d snapshots: remove snapshots or checkpoints",
+				resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, volumes.MaxSnapshots)
 		}
 	}
 	return nil
@@ -137,7 +149,8 @@ func (s Service) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, als
 		return !record.BeingTaken(c) && (c.GetState() != cpReady || also(st))
 	})
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		return nil, resource.Errorf(resource.ReasonUnavailable, "%s is still in progress, and the wait for it timed out", resource.Object{Kind: "checkpoint", Name: name}).
+		return nil, resource.Errorf(resource.ReasonUnavailable,
+			"%s is still in progress, and the wait for it timed out", resource.Object{Kind: "checkpoint", Name: name}).
 			Suggest(resource.Remedy(resource.ActionShow, "checkpoint", name))
 	}
 	if err != nil {
@@ -147,9 +160,11 @@ func (s Service) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, als
 	case cpReady:
 		return st, nil
 	case cpFailed:
-		return nil, resource.Errorf(resource.ReasonInterrupted, "%s failed: %s", resource.Object{Kind: "checkpoint", Name: name}, now.GetReason())
+		return nil, resource.Errorf(resource.ReasonInterrupted, "%s failed: %s",
+			resource.Object{Kind: "checkpoint", Name: name}, now.GetReason())
 	}
-	return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while in progress", resource.Object{Kind: "checkpoint", Name: name})
+	return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while in progress",
+		resource.Object{Kind: "checkpoint", Name: name})
 }
 
 // SuspendMachine suspends a machine and returns once its memory is saved in the store.
@@ -169,7 +184,8 @@ func (s Service) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachine
 	}
 	m := st.Machines.Get(c.GetMachineId())
 	if m == nil {
-		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while being suspended", resource.Object{Kind: "machine", Name: req.GetName()})
+		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while being suspended",
+			resource.Object{Kind: "machine", Name: req.GetName()})
 	}
 	return &argonv1.SuspendMachineResponse{Machine: apiview.Machine(st, m)}, nil
 }
@@ -213,9 +229,11 @@ func targetServer(st *catalog.State, name string) (string, error) {
 	case !ok:
 		return "", resource.NotFound("server", name)
 	case server.GetWitness():
-		return "", resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and cannot run machines", resource.Object{Kind: "server", Name: name})
+		return "", resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and cannot run machines",
+			resource.Object{Kind: "server", Name: name})
 	case server.GetDrain() != nil:
-		return "", resource.Errorf(resource.ReasonUnsuitable, "%s is drained and accepts no machines", resource.Object{Kind: "server", Name: name})
+		return "", resource.Errorf(resource.ReasonUnsuitable, "%s is drained and accepts no machines",
+			resource.Object{Kind: "server", Name: name})
 	case !placement.Alive(st, server.GetMeta().GetId()):
 		return "", resource.Errorf(resource.ReasonServerDown, "%s is down", resource.Object{Kind: "server", Name: name})
 	}
@@ -226,7 +244,9 @@ func resumeSuspended(m *argonv1.Machine) error {
 	name := m.GetMeta().GetName()
 	switch {
 	case !record.ToSuspend(m):
-		return resource.Errorf(resource.ReasonUnsuitable, "%s is not suspended (it is %s): use --from to resume from a checkpoint", resource.Object{Kind: "machine", Name: name}, stateWord(m))
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s is not suspended (it is %s): use --from to resume from a checkpoint",
+			resource.Object{Kind: "machine", Name: name}, stateWord(m))
 	case m.GetRun().GetResume() == nil || m.GetAssignment().GetServerId() != "":
 		return resource.Errorf(resource.ReasonBusy, "%s is still being suspended: try again", resource.Object{Kind: "machine", Name: name})
 	}
@@ -243,20 +263,28 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 	case err != nil:
 		return err
 	case c.GetMachineId() != m.GetMeta().GetId():
-		return resource.Errorf(resource.ReasonUnsuitable, "%s does not belong to machine %s", resource.Object{Kind: "checkpoint", Name: checkpoint}, name).
+		return resource.Errorf(resource.ReasonUnsuitable, "%s does not belong to machine %s",
+			resource.Object{Kind: "checkpoint", Name: checkpoint}, name).
 			Suggest(resource.Remedy(resource.ActionCloneCheckpoint, "checkpoint", checkpoint))
 	case record.ToSuspend(m):
-		return resource.Errorf(resource.ReasonSuspended, "%s is suspended, so it cannot resume from a checkpoint", resource.Object{Kind: "machine", Name: name}).
+		return resource.Errorf(resource.ReasonSuspended, "%s is suspended, so it cannot resume from a checkpoint",
+			resource.Object{Kind: "machine", Name: name}).
 			Suggest(resource.Remedy(resource.ActionResume, "machine", name), resource.Remedy(resource.ActionForceStop, "machine", name))
 	case len(m.GetSpec().GetDevicePools()) > 0:
-		return resource.Errorf(resource.ReasonUnsuitable, "%s has passed-through host devices, which the checkpoint lacks: remove them first", resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s has passed-through host devices, which the checkpoint lacks: remove them first",
+			resource.Object{Kind: "machine", Name: name})
 	case record.Active(m):
-		return resource.Errorf(resource.ReasonRunning, "%s is running or starting: stop it first, because the checkpoint replaces its memory and disks", resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonRunning,
+			"%s is running or starting: stop it first, because the checkpoint replaces its memory and disks",
+			resource.Object{Kind: "machine", Name: name})
 	}
 	for _, id := range record.AsStarted(c.GetMachine()).GetSpec().GetVolumeIds() {
 		v := st.Volumes.Get(id)
 		if owner := volumes.MachineUsing(st, v); owner != nil && owner.GetMeta().GetId() != m.GetMeta().GetId() {
-			return resource.Errorf(resource.ReasonInUse, "%s: its disk %s now belongs to machine %s, so the checkpoint cannot be restored", resource.Object{Kind: "checkpoint", Name: checkpoint}, v.GetMeta().GetName(), owner.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonInUse,
+				"%s: its disk %s now belongs to machine %s, so the checkpoint cannot be restored",
+				resource.Object{Kind: "checkpoint", Name: checkpoint}, v.GetMeta().GetName(), owner.GetMeta().GetName())
 		}
 		if err := volumes.CheckIdle(st, v, "resuming from checkpoint "+checkpoint); err != nil {
 			return err
@@ -287,7 +315,8 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 // expects.
 func restoreCheckpointSpec(m *argonv1.Machine, c *argonv1.Checkpoint) {
 	was := proto.CloneOf(record.AsStarted(c.GetMachine()))
-	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(), was.GetSpec().GetVolumeIds()
+	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(),
+		was.GetSpec().GetVolumeIds()
 	m.Run.Detaching, m.MachineVersion = nil, was.GetMachineVersion()
 	h := was.GetAssignment().GetActiveHardware()
 	m.Spec.MaxCpus, m.Spec.MaxMemoryBytes, m.Spec.SystemUuid = h.GetMaxCpus(), h.GetMaxMemoryBytes(), was.GetSpec().GetSystemUuid()
@@ -304,7 +333,9 @@ func usableCheckpoint(st *catalog.State, name string) (*argonv1.Checkpoint, erro
 	case !ok:
 		return nil, resource.NotFound("checkpoint", name)
 	case record.ForSuspend(c):
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s holds the memory of a suspended machine: resume the machine instead", resource.Object{Kind: "checkpoint", Name: name})
+		return nil, resource.Errorf(resource.ReasonUnsuitable,
+			"%s holds the memory of a suspended machine: resume the machine instead",
+			resource.Object{Kind: "checkpoint", Name: name})
 	}
 	if why := workload.Unusable(st, c); why != "" {
 		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s is unusable: %s", resource.Object{Kind: "checkpoint", Name: name}, why)
@@ -348,7 +379,8 @@ func cloneNotes(req *argonv1.CloneMachineRequest, clone *argonv1.Machine) []stri
 		random = "the clone shares its random number generator state with the source: do not generate keys until the clone has rebooted"
 	}
 	return []string{
-		fmt.Sprintf("until it reboots, %s has the hostname, machine ID, system UUID, SSH host keys and MAC addresses of %s", req.GetClone(), req.GetName()),
+		fmt.Sprintf("until it reboots, %s has the hostname, machine ID, system UUID, SSH host keys and MAC addresses of %s",
+			req.GetClone(), req.GetName()),
 		random,
 		"no ports are published for the clone",
 	}
@@ -370,7 +402,8 @@ func planClone(
 		return nil, err
 	}
 	if c.GetMachineId() != source.GetMeta().GetId() {
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s does not belong to machine %s", resource.Object{Kind: "checkpoint", Name: req.GetCheckpoint()}, req.GetName())
+		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s does not belong to machine %s",
+			resource.Object{Kind: "checkpoint", Name: req.GetCheckpoint()}, req.GetName())
 	}
 	server, err := targetServer(st, req.GetServer())
 	if err != nil {
@@ -378,7 +411,10 @@ func planClone(
 	}
 	m := &argonv1.Machine{
 		Meta: st.NewMeta(name), Kind: record.KindVM,
-		Spec: &argonv1.MachineSpec{Acceleration: source.GetSpec().GetAcceleration(), StopTimeout: source.GetSpec().GetStopTimeout(), Limits: source.GetSpec().GetLimits()},
+		Spec: &argonv1.MachineSpec{
+			Acceleration: source.GetSpec().GetAcceleration(), StopTimeout: source.GetSpec().GetStopTimeout(),
+			Limits: source.GetSpec().GetLimits(),
+		},
 		Run: &argonv1.MachineRun{
 			Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING,
 			Resume:  &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), ServerId: server},
@@ -454,7 +490,9 @@ func (s Checkpoints) GetCheckpoint(ctx context.Context, req *argonv1.GetCheckpoi
 
 // RemoveCheckpoint removes a checkpoint. It returns once no machine can resume from the checkpoint.
 // The disk space is reclaimed later.
-func (s Checkpoints) RemoveCheckpoint(ctx context.Context, req *argonv1.RemoveCheckpointRequest) (*argonv1.RemoveCheckpointResponse, error) {
+func (s Checkpoints) RemoveCheckpoint(
+	ctx context.Context, req *argonv1.RemoveCheckpointRequest,
+) (*argonv1.RemoveCheckpointResponse, error) {
 	name := req.GetName()
 	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		c, ok := resource.ByName(&st.Checkpoints, name)
@@ -465,11 +503,15 @@ func (s Checkpoints) RemoveCheckpoint(ctx context.Context, req *argonv1.RemoveCh
 			return err
 		}
 		for m := range st.MachinesToResume(c.GetMeta().GetId()) {
-			return resource.Errorf(resource.ReasonInUse, "%s is needed to resume machine %s: remove it once the machine is running", resource.Object{Kind: "checkpoint", Name: name}, m.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonInUse,
+				"%s is needed to resume machine %s: remove it once the machine is running",
+				resource.Object{Kind: "checkpoint", Name: name}, m.GetMeta().GetName())
 		}
 		switch {
 		case record.BeingTaken(c) && record.ForSuspend(c):
-			return resource.Errorf(resource.ReasonBusy, "%s cannot be removed: its machine is being suspended, and the checkpoint will hold the machine's memory", resource.Object{Kind: "checkpoint", Name: name})
+			return resource.Errorf(resource.ReasonBusy,
+				"%s cannot be removed: its machine is being suspended, and the checkpoint will hold the machine's memory",
+				resource.Object{Kind: "checkpoint", Name: name})
 		case c.GetState() == cpRemoving:
 			return nil
 		}

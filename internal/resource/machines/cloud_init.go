@@ -25,7 +25,8 @@ func (s Service) SetCloudInit(ctx context.Context, req *argonv1.SetCloudInitRequ
 	}
 	view, err := s.updateMachine(ctx, req, func(_ *catalog.State, m *argonv1.Machine) (err error) {
 		if m.GetSpec().GetContainer() != nil {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s is a container and does not support cloud-init", resource.Object{Kind: "machine", Name: name})
+			return resource.Errorf(resource.ReasonUnsuitable, "%s is a container and does not support cloud-init",
+				resource.Object{Kind: "machine", Name: name})
 		}
 		m.Spec.CloudInit, err = nextCloudInit(m.GetSpec().GetCloudInit(), req.GetCloudInit())
 		return cmp.Or(err, checkPlatform(m, false))
@@ -91,7 +92,8 @@ func applyImageDefaults(ctx context.Context, env *resource.Env, req *argonv1.Cre
 	}
 	switch s := req.GetSpec(); {
 	case s.GetMemoryBytes() > 0 && s.GetMemoryBytes() < bootdisk.MinMemory:
-		return resource.Invalidf("machine %s: %s of memory is too little: the app and its kernel need at least %s", req.GetName(), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(bootdisk.MinMemory))
+		return resource.Invalidf("machine %s: %s of memory is too little: the app and its kernel need at least %s",
+			req.GetName(), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(bootdisk.MinMemory))
 	case s.GetFirmware() == argonv1.Firmware_FIRMWARE_UEFI:
 		return resource.Invalidf("machine %s: image %s boots only with BIOS firmware", req.GetName(), req.GetImage())
 	}

@@ -54,7 +54,9 @@ func findGuest(ctx context.Context, env *resource.Env, name string) (m *argonv1.
 }
 
 // findWorkload is like findGuest, but check decides which kinds of workload are accepted.
-func findWorkload(ctx context.Context, env *resource.Env, name string, check func(*argonv1.Machine) error) (m *argonv1.Machine, here bool, err error) {
+func findWorkload(
+	ctx context.Context, env *resource.Env, name string, check func(*argonv1.Machine) error,
+) (m *argonv1.Machine, here bool, err error) {
 	st, err := env.CurrentState(ctx)
 	if err != nil {
 		return nil, false, err
@@ -80,7 +82,8 @@ func findWorkload(ctx context.Context, env *resource.Env, name string, check fun
 	case at == env.ServerID || resource.IsForwarded(ctx):
 		return m, true, nil
 	case !placement.Alive(st, at):
-		return nil, false, resource.Errorf(resource.ReasonUnavailable, "%s: its server %s is down", resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, at))
+		return nil, false, resource.Errorf(resource.ReasonUnavailable, "%s: its server %s is down",
+			resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, at))
 	}
 	return m, false, nil
 }

@@ -23,10 +23,13 @@ func (s Service) ReadConsoleLog(ctx context.Context, req *argonv1.ReadConsoleLog
 		return nil, err
 	}
 	if m.GetAssignment().GetServerId() != "" {
-		return nil, resource.Errorf(resource.ReasonRunning, "%s is not stopped, and only a stopped machine has a saved console log", resource.Object{Kind: "machine", Name: name}).
+		return nil, resource.Errorf(resource.ReasonRunning,
+			"%s is not stopped, and only a stopped machine has a saved console log",
+			resource.Object{Kind: "machine", Name: name}).
 			Suggest(resource.Remedy(resource.ActionOpenConsole, "machine", name))
 	}
-	nothing := resource.Errorf(resource.ReasonNotRunning, "%s is not running and has no saved console log", resource.Object{Kind: "machine", Name: name}).
+	nothing := resource.Errorf(resource.ReasonNotRunning, "%s is not running and has no saved console log",
+		resource.Object{Kind: "machine", Name: name}).
 		Suggest(resource.Remedy(resource.ActionStart, "machine", name))
 	switch at := m.GetAssignment().GetLastServerId(); {
 	case at == s.Env.ServerID:
@@ -41,7 +44,9 @@ func (s Service) ReadConsoleLog(ctx context.Context, req *argonv1.ReadConsoleLog
 	case at == "" || resource.IsForwarded(ctx) || st.Servers.Get(at) == nil:
 		return nil, nothing
 	case !placement.Alive(st, at):
-		return nil, resource.Errorf(resource.ReasonUnavailable, "%s is not running, and server %s, where it last ran, is down", resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, at))
+		return nil, resource.Errorf(resource.ReasonUnavailable,
+			"%s is not running, and server %s, where it last ran, is down",
+			resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, at))
 	}
 	there, err := s.Env.Peers.Machines(m.GetAssignment().GetLastServerId())
 	if err != nil {

@@ -35,20 +35,26 @@ func CheckMounts(is resource.Object, volumes []*argonv1.AppVolume) error {
 		}
 		switch at := path.Clean(v.GetPath()); {
 		case !path.IsAbs(at) || at == "/":
-			return resource.Invalidf("%s: volume %s: invalid mount path %q (want an absolute directory path such as /data)", is, v.GetName(), v.GetPath())
+			return resource.Invalidf("%s: volume %s: invalid mount path %q (want an absolute directory path such as /data)",
+				is, v.GetName(), v.GetPath())
 		case strings.Contains(at, ":"):
-			return resource.Invalidf("%s: volume %s: mount path %q contains a colon: remove options such as :ro and :rw, and set readOnly for a read-only mount", is, v.GetName(), v.GetPath())
+			return resource.Invalidf("%s: volume %s: mount path %q contains a colon: remove options such as :ro and :rw, and set readOnly for a read-only mount",
+				is, v.GetName(), v.GetPath())
 		case !validSubPath(v.GetSubPath()):
-			return resource.Invalidf("%s: volume %s: invalid sub-path %.60q (want a relative path inside the volume, at most %d bytes)", is, v.GetName(), v.GetSubPath(), maxSubPath)
+			return resource.Invalidf("%s: volume %s: invalid sub-path %.60q (want a relative path inside the volume, at most %d bytes)",
+				is, v.GetName(), v.GetSubPath(), maxSubPath)
 		case changesSettings(volumes[appplan.IndexOfVolume(volumes, v)], v):
 			return resource.Invalidf("%s: duplicate volume %s has different settings: specify them only in its first mount",
 				is, v.GetName())
 		case seen[at]:
-			return resource.Invalidf("%s: volume %s: duplicate mount path %s: choose another path, or unmount the other volume with --remove-volume %[3]s", is, v.GetName(), at)
+			return resource.Invalidf("%s: volume %s: duplicate mount path %s: choose another path, or unmount the other volume with --remove-volume %[3]s",
+				is, v.GetName(), at)
 		case v.GetSizeBytes()%resource.MiB != 0 || v.GetSizeBytes() > volume.MaxSize:
-			return resource.Invalidf("%s: volume %s: invalid size of %d bytes (want whole MiB, at most %s)", is, v.GetName(), v.GetSizeBytes(), humanize.IBytes(volume.MaxSize))
+			return resource.Invalidf("%s: volume %s: invalid size of %d bytes (want whole MiB, at most %s)",
+				is, v.GetName(), v.GetSizeBytes(), humanize.IBytes(volume.MaxSize))
 		case v.GetReplicas() > resource.MaxReplicas || v.GetLocal() && v.GetReplicas() > 1:
-			return resource.Invalidf("%s: volume %s: invalid replica count %d (want 1-3; a local volume is not replicated)", is, v.GetName(), v.GetReplicas())
+			return resource.Invalidf("%s: volume %s: invalid replica count %d (want 1-3; a local volume is not replicated)",
+				is, v.GetName(), v.GetReplicas())
 		case !slices.Contains([]string{"", "ext4", "xfs"}, v.GetFileSystem()):
 			return resource.Invalidf("%s: volume %s: unsupported file system %q (want ext4 or xfs)", is, v.GetName(), v.GetFileSystem())
 		default:
@@ -103,10 +109,14 @@ func CheckSecrets(st *catalog.State, is resource.Object, c *argonv1.Container, v
 				Suggest(resource.Remedy(resource.ActionCreate, "secret", use.GetName()))
 		}
 		if store := cephrecord.StoreWithKey(st, use.GetName()); store != nil {
-			return resource.Errorf(resource.ReasonNotAllowed, "%s: secret %s is the key of store %s, and cannot be given to a workload", is, use.GetName(), store.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonNotAllowed,
+				"%s: secret %s is the key of store %s, and cannot be given to a workload",
+				is, use.GetName(), store.GetMeta().GetName())
 		}
 		if r := s.GetRegistry(); r != nil {
-			return resource.Errorf(resource.ReasonNotAllowed, "%s: secret %s is the login for registry %s, and cannot be given to a workload", is, use.GetName(), r.GetHost())
+			return resource.Errorf(resource.ReasonNotAllowed,
+				"%s: secret %s is the login for registry %s, and cannot be given to a workload",
+				is, use.GetName(), r.GetHost())
 		}
 		use.Version = secret.Latest(s)
 		if use.GetVariable() == "" {
@@ -121,7 +131,8 @@ func CheckSecrets(st *catalog.State, is resource.Object, c *argonv1.Container, v
 		case use.GetPath() != "" && (!path.IsAbs(use.GetPath()) || use.GetPath() == "/"):
 			return resource.Invalidf("%s: secret %s: %.30q is not an absolute file path", is, use.GetName(), use.GetPath())
 		case strings.Contains(use.GetPath(), ":"):
-			return resource.Invalidf("%s: secret %s: path %.60q contains a colon: remove options such as :ro; secret files are always read-only", is, use.GetName(), use.GetPath())
+			return resource.Invalidf("%s: secret %s: path %.60q contains a colon: remove options such as :ro; secret files are always read-only",
+				is, use.GetName(), use.GetPath())
 		case seen[where]:
 			return resource.Invalidf("%s: %s is already in use and cannot also hold secret %s", is, where, use.GetName())
 		}

@@ -10,10 +10,13 @@ import (
 )
 
 // ConvertMachineDefinition converts another product's machine definition to a spec.
-func (Service) ConvertMachineDefinition(_ context.Context, req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
+func (Service) ConvertMachineDefinition(
+	_ context.Context, req *argonv1.ConvertMachineDefinitionRequest,
+) (*argonv1.ConvertMachineDefinitionResponse, error) {
 	res, err := vmimport.Convert(req)
 	if err != nil {
-		return nil, resource.Invalidf("%.500s", strings.ToValidUTF8(err.Error(), "?")) // truncate and sanitize the error, because parsers quote their input
+		// truncate and sanitize the error, because parsers quote their input
+		return nil, resource.Invalidf("%.500s", strings.ToValidUTF8(err.Error(), "?"))
 	}
 	return res, nil
 }

@@ -10,7 +10,10 @@ import (
 )
 
 // CreateMachineFromUrl creates a machine from the image at a URL, which it imports if necessary.
-func (s Service) CreateMachineFromUrl(ctx context.Context, req *argonv1.CreateMachineFromUrlRequest, stream resource.Sender[argonv1.CreateMachineFromUrlResponse]) error {
+func (s Service) CreateMachineFromUrl(
+	ctx context.Context, req *argonv1.CreateMachineFromUrlRequest,
+	stream resource.Sender[argonv1.CreateMachineFromUrlResponse],
+) error {
 	m := req.GetMachine()
 	if err := resource.CheckName("machine", m.GetName()); err != nil {
 		return err
@@ -22,7 +25,9 @@ func (s Service) CreateMachineFromUrl(ctx context.Context, req *argonv1.CreateMa
 		if p.GetImage() != nil {
 			return nil // reported below
 		}
-		return stream.Send(&argonv1.CreateMachineFromUrlResponse{Phase: p.GetPhase(), DoneBytes: p.GetDoneBytes(), TotalBytes: p.GetTotalBytes()})
+		return stream.Send(&argonv1.CreateMachineFromUrlResponse{
+			Phase: p.GetPhase(), DoneBytes: p.GetDoneBytes(), TotalBytes: p.GetTotalBytes(),
+		})
 	})
 	if err != nil {
 		return err

@@ -71,7 +71,9 @@ func (s Service) createMachine(ctx context.Context, m *argonv1.CreateMachineRequ
 
 // planMachine adds a new machine and its boot disk to txn. The returned disk is nil if the machine
 // uses only existing volumes. The owns flag has the same meaning as in createMachine.
-func planMachine(env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argonv1.CreateMachineRequest, owns bool) (m *argonv1.Machine, disk *argonv1.Volume, err error) {
+func planMachine(
+	env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argonv1.CreateMachineRequest, owns bool,
+) (m *argonv1.Machine, disk *argonv1.Volume, err error) {
 	name := req.GetName()
 	if err := cmp.Or(checkNameFree(st, name), checkUUIDFree(st, name, req.GetSpec().GetSystemUuid())); err != nil {
 		return nil, nil, err
@@ -83,7 +85,9 @@ func planMachine(env *resource.Env, st *catalog.State, txn *catalog.Txn, req *ar
 		return nil, nil, err
 	}
 	m = &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: catalog.NewID(), Project: st.Project(), Name: name, DeletionProtection: req.GetDeletionProtection()}, Kind: record.KindVM,
+		Meta: &argonv1.Meta{
+			Id: catalog.NewID(), Project: st.Project(), Name: name, DeletionProtection: req.GetDeletionProtection(),
+		}, Kind: record.KindVM,
 		Spec:       proto.CloneOf(req.GetSpec()),
 		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
 		Assignment: &argonv1.Assignment{},
@@ -120,7 +124,11 @@ func planMachine(env *resource.Env, st *catalog.State, txn *catalog.Txn, req *ar
 		return nil, nil, err
 	}
 	if req.GetImage() != "" || len(m.GetSpec().GetVolumeIds()) == 0 { // without an image, create an empty disk for installation from a CD
-		if disk, err = volumes.PlanCreate(env, st, txn, volumes.CreateOptions{Name: name, Size: req.GetDiskBytes(), Replicas: req.GetReplicas(), Image: req.GetImage(), Storage: req.GetStorage(), Machine: m.GetMeta().GetId()}); err != nil {
+		disk, err = volumes.PlanCreate(env, st, txn, volumes.CreateOptions{
+			Name: name, Size: req.GetDiskBytes(), Replicas: req.GetReplicas(), Image: req.GetImage(),
+			Storage: req.GetStorage(), Machine: m.GetMeta().GetId(),
+		})
+		if err != nil {
 			return nil, nil, err
 		}
 		m.Spec.VolumeIds = slices.Insert(m.Spec.VolumeIds, 0, disk.GetMeta().GetId())
@@ -128,10 +136,12 @@ func planMachine(env *resource.Env, st *catalog.State, txn *catalog.Txn, req *ar
 	if err := addStateVolumes(env, st, txn, m, cmp.Or(disk, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]))); err != nil {
 		return nil, nil, err
 	}
-	if err := cmp.Or(setDrive(env, st, txn, m, cd, req.GetCd(), false), setDrive(env, st, txn, m, floppy, req.GetFloppy(), false), checkBoot(st, m)); err != nil {
+	if err := cmp.Or(setDrive(env, st, txn, m, cd, req.GetCd(), false),
+		setDrive(env, st, txn, m, floppy, req.GetFloppy(), false), checkBoot(st, m)); err != nil {
 		return nil, nil, err
 	}
-	if installs := disk != nil && req.GetImage() == "" && req.GetCd() != ""; installs && architectureOf(m) != record.X86 && m.GetSpec().GetDirectBoot() == nil {
+	installs := disk != nil && req.GetImage() == "" && req.GetCd() != ""
+	if installs && architectureOf(m) != record.X86 && m.GetSpec().GetDirectBoot() == nil {
 		m.Run.BootOnce = argonv1.BootFrom_BOOT_FROM_CD // Not every firmware tries the CD after an empty disk.
 	}
 	m.Spec.OnFailure = cmp.Or(m.GetSpec().GetOnFailure(), defaultFailoverPolicy(st, m, req))
@@ -186,7 +196,9 @@ func checkPlaceable(l *placement.Ledger, m *argonv1.Machine) error {
 		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, err)
 	}
 	if on := m.GetRun().GetStartOn(); on != "" && at != on {
-		return resource.Errorf(resource.ReasonNoCapacity, "%s: server %s lacks the required memory, CPUs, labels, devices, hypervisor or acceleration: choose another server, or let the cluster choose", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, resource.ServerName(l.State(), on))
+		return resource.Errorf(resource.ReasonNoCapacity,
+			"%s: server %s lacks the required memory, CPUs, labels, devices, hypervisor or acceleration: choose another server, or let the cluster choose",
+			resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, resource.ServerName(l.State(), on))
 	}
 	return nil
 }
@@ -228,7 +240,9 @@ func (s Service) GetMachine(ctx context.Context, req *argonv1.GetMachineRequest)
 func (s Service) StartMachine(ctx context.Context, req *argonv1.StartMachineRequest) (*argonv1.StartMachineResponse, error) {
 	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
 		if record.ToRun(m) && req.GetBootOnce() != argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
-			return resource.Errorf(resource.ReasonRunning, "%s is running or starting: stop it first to boot it once from another device", resource.Object{Kind: "machine", Name: req.GetName()})
+			return resource.Errorf(resource.ReasonRunning,
+				"%s is running or starting: stop it first to boot it once from another device",
+				resource.Object{Kind: "machine", Name: req.GetName()})
 		}
 		if isPaused(m) {
 			return pausedError(m)
@@ -242,7 +256,8 @@ func (s Service) StartMachine(ctx context.Context, req *argonv1.StartMachineRequ
 		}
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			if v := st.Volumes.Get(id); v == nil || v.GetRemoving() {
-				return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s no longer exists: remove the machine", resource.Object{Kind: "machine", Name: req.GetName()}, id)
+				return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s no longer exists: remove the machine",
+					resource.Object{Kind: "machine", Name: req.GetName()}, id)
 			}
 		}
 		m.Run.Desired, m.Run.ForceStop, m.Run.BootOnce = argonv1.DesiredState_DESIRED_STATE_RUNNING, false, req.GetBootOnce()
@@ -261,7 +276,9 @@ func (s Service) StopMachine(ctx context.Context, req *argonv1.StopMachineReques
 		// machine.
 		memory := record.ForSuspend(st.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId()))
 		if memory && !req.GetForce() {
-			return resource.Errorf(resource.ReasonWouldLoseData, "%s is suspended, and its memory would be lost: resume it first, or stop it with --force", resource.Object{Kind: "machine", Name: req.GetName()})
+			return resource.Errorf(resource.ReasonWouldLoseData,
+				"%s is suspended, and its memory would be lost: resume it first, or stop it with --force",
+				resource.Object{Kind: "machine", Name: req.GetName()})
 		}
 		if err := resource.CheckStoppable(st, m, "stop machine "+req.GetName()); err != nil {
 			return err
@@ -278,13 +295,17 @@ func (s Service) StopMachine(ctx context.Context, req *argonv1.StopMachineReques
 }
 
 // updateMachine changes a machine's record and returns the updated machine as the API presents it.
-func (s Service) updateMachine(ctx context.Context, req resource.RecordRequest, change func(*catalog.State, *argonv1.Machine) error) (*argonv1.MachineView, error) {
+func (s Service) updateMachine(
+	ctx context.Context, req resource.RecordRequest, change func(*catalog.State, *argonv1.Machine) error,
+) (*argonv1.MachineView, error) {
 	return s.updateMachineTxn(ctx, req, func(st *catalog.State, _ *catalog.Txn, m *argonv1.Machine) error { return change(st, m) })
 }
 
 // updateMachineTxn is like updateMachine, but change may add other records to the transaction and
 // may rename the machine.
-func (s Service) updateMachineTxn(ctx context.Context, req resource.RecordRequest, change func(*catalog.State, *catalog.Txn, *argonv1.Machine) error) (*argonv1.MachineView, error) {
+func (s Service) updateMachineTxn(
+	ctx context.Context, req resource.RecordRequest, change func(*catalog.State, *catalog.Txn, *argonv1.Machine) error,
+) (*argonv1.MachineView, error) {
 	var id string
 	name := req.GetName()
 	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -335,7 +356,9 @@ func (s Service) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineRe
 			return rejectInstance(m)
 		}
 		if c := m.GetInstanceOf(); c != nil {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s is an instance of app %s and cannot be removed on its own", resource.Object{Kind: "machine", Name: req.GetName()}, c.GetApp()).
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s is an instance of app %s and cannot be removed on its own",
+				resource.Object{Kind: "machine", Name: req.GetName()}, c.GetApp()).
 				Suggest(resource.Remedy(resource.ActionScale, "app", c.GetApp()), resource.Remedy(resource.ActionRemove, "app", c.GetApp()))
 		}
 		machineID, volumeIDs, kept = m.GetMeta().GetId(), nil, nil
@@ -345,10 +368,13 @@ func (s Service) RemoveMachine(ctx context.Context, req *argonv1.RemoveMachineRe
 		if err := resource.CheckRevision("machine", m.GetMeta(), req); err != nil {
 			return err
 		}
-		if err := cmp.Or(resource.CheckUnprotected("machine", m.GetMeta()), resource.CheckStoppable(st, m, "remove machine "+req.GetName()), checkRemovable(m, req.GetForce())); err != nil {
+		if err := cmp.Or(resource.CheckUnprotected("machine", m.GetMeta()),
+			resource.CheckStoppable(st, m, "remove machine "+req.GetName()),
+			checkRemovable(m, req.GetForce())); err != nil {
 			return err
 		}
-		if err := networks.CheckNoFloatingIPs(resource.Object{Kind: "machine", Name: req.GetName()}, slices.Collect(st.FloatingIPsOf(m.GetMeta().GetId()))); err != nil {
+		if err := networks.CheckNoFloatingIPs(resource.Object{Kind: "machine", Name: req.GetName()},
+			slices.Collect(st.FloatingIPsOf(m.GetMeta().GetId()))); err != nil {
 			return err
 		}
 		m = proto.CloneOf(m)
@@ -397,5 +423,7 @@ func checkRemovable(m *argonv1.Machine, force bool) error {
 	if force || !record.ToRun(m) && record.AtRest(m) {
 		return nil
 	}
-	return resource.Errorf(resource.ReasonRunning, "%s is running or starting: stop it first, or remove it with --force", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()})
+	return resource.Errorf(resource.ReasonRunning,
+		"%s is running or starting: stop it first, or remove it with --force",
+		resource.Object{Kind: "machine", Name: m.GetMeta().GetName()})
 }

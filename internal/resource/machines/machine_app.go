@@ -27,7 +27,8 @@ func planMachineApp(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *a
 	i, _ := resource.ByName(&st.Images, req.GetImage())
 	switch {
 	case i.GetSourceFormat() != string(image.AppDisk) || c == nil:
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: app settings and volume mounts require a machine created from an app image", is).
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s: app settings and volume mounts require a machine created from an app image", is).
 			Suggest(resource.Remedy(resource.ActionRunAppImage, "machine", ""))
 	case len(m.GetSpec().GetVolumeIds()) > 0:
 		return resource.Invalidf("%s: volumes of a machine that runs an app must be specified with mount paths", is)
@@ -53,14 +54,20 @@ func planMachineApp(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *a
 }
 
 // claimOrCreateVolume claims a volume for a machine's app, creating it if it does not exist.
-func claimOrCreateVolume(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, v *argonv1.AppVolume, storage *argonv1.Storage) (id string, err error) {
+func claimOrCreateVolume(
+	env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, v *argonv1.AppVolume,
+	storage *argonv1.Storage,
+) (id string, err error) {
 	if _, there := resource.ByName(&st.Volumes, v.GetName()); there {
 		return claimVolume(st, txn, m, v.GetName(), false)
 	}
 	if err := resource.CheckName("volume", v.GetName()); err != nil {
 		return "", err
 	}
-	want := volumes.CreateOptions{Name: v.GetName(), Size: cmp.Or(v.GetSizeBytes(), appplan.NewVolumeBytes), Replicas: v.GetReplicas(), Storage: cmp.Or(v.GetStorage(), storage)}
+	want := volumes.CreateOptions{
+		Name: v.GetName(), Size: cmp.Or(v.GetSizeBytes(), appplan.NewVolumeBytes), Replicas: v.GetReplicas(),
+		Storage: cmp.Or(v.GetStorage(), storage),
+	}
 	want.Untrusted = true
 	if v.GetLocal() {
 		want.Store = driver.DefaultLocal
@@ -94,8 +101,11 @@ func checkMachineApp(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, vo
 // at the next start.
 func setMachineApp(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
 	was, is := old.GetSpec().GetContainer(), m.GetSpec().GetContainer()
-	if was == nil || is == nil || !slices.EqualFunc(was.GetMounts(), is.GetMounts(), func(a, b *argonv1.Mount) bool { return proto.Equal(a, b) }) {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: whether the machine runs an app, and the app's mounts, cannot be changed after creation", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()})
+	if was == nil || is == nil ||
+		!slices.EqualFunc(was.GetMounts(), is.GetMounts(), func(a, b *argonv1.Mount) bool { return proto.Equal(a, b) }) {
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s: whether the machine runs an app, and the app's mounts, cannot be changed after creation",
+			resource.Object{Kind: "machine", Name: m.GetMeta().GetName()})
 	}
 	var volumes []*argonv1.AppVolume
 	for _, mount := range is.GetMounts() {

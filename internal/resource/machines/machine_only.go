@@ -20,7 +20,8 @@ func rejectInstance(m *argonv1.Machine) error {
 			Suggest(resource.Remedy(resource.ActionReadHelp, "share", ""))
 	}
 	if c := m.GetInstanceOf(); c != nil {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s is an instance of app %s, not a virtual machine", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, c.GetApp()).
+		return resource.Errorf(resource.ReasonUnsuitable, "%s is an instance of app %s, not a virtual machine",
+			resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, c.GetApp()).
 			Suggest(resource.Remedy(resource.ActionReadHelp, "app", ""))
 	}
 	return nil
@@ -44,7 +45,8 @@ func RejectMachineSettings(_ *catalog.State, app *argonv1.App) error {
 	}
 	m := spec.ProtoReflect()
 	for _, name := range []protoreflect.Name{
-		"acceleration", "firmware", "cloud_init", "checkpoint_interval", "checkpoints_kept", "model", "max_cpus", "max_memory_bytes", "boot_url",
+		"acceleration", "firmware", "cloud_init", "checkpoint_interval", "checkpoints_kept", "model", "max_cpus",
+		"max_memory_bytes", "boot_url",
 		"start_order", "start_delay", "server_labels", "template", "cpuset", "huge_page_bytes", "device_pools",
 		"system_uuid", "direct_boot",
 	} {

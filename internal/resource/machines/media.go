@@ -25,7 +25,9 @@ const cd, floppy = argonv1.Medium_MEDIUM_CD, argonv1.Medium_MEDIUM_FLOPPY
 
 // onlyDisks returns the IDs in ids that refer to disks.
 func onlyDisks(st *catalog.State, ids []string) []string {
-	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return st.Volumes.Get(id).GetMedium() != argonv1.Medium_MEDIUM_UNSPECIFIED })
+	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool {
+		return st.Volumes.Get(id).GetMedium() != argonv1.Medium_MEDIUM_UNSPECIFIED
+	})
 }
 
 // addStateVolumes creates any firmware and TPM state volumes that the machine lacks.
@@ -36,7 +38,10 @@ func addStateVolumes(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *
 		}
 		// This firmware or TPM state volume holds the encryption keys for the machine's first disk,
 		// so it gets the same replica count and storage constraints as that disk.
-		want := volumes.CreateOptions{Name: mediumName(st, m, record.FormatEnum(medium)), Size: resource.MiB, Replicas: driver.ReplicasOf(first), Storage: driver.StorageOf(first), Medium: medium}
+		want := volumes.CreateOptions{
+			Name: mediumName(st, m, record.FormatEnum(medium)), Size: resource.MiB, Replicas: driver.ReplicasOf(first),
+			Storage: driver.StorageOf(first), Medium: medium,
+		}
 		if medium == argonv1.Medium_MEDIUM_FIRMWARE {
 			want.Size = hardware.BoardOf(m.GetSpec().GetModel().GetArchitecture()).VariablesBytes
 		}
@@ -49,7 +54,8 @@ func addStateVolumes(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *
 
 func addMedium(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, want volumes.CreateOptions) error {
 	if len(record.DesiredDisks(m)) >= hypervisor.MaxDisks {
-		return resource.Invalidf("machine %s: no disk slot left for the %s drive (limit %d): detach a disk", m.GetMeta().GetName(), record.FormatEnum(want.Medium), hypervisor.MaxDisks)
+		return resource.Invalidf("machine %s: no disk slot left for the %s drive (limit %d): detach a disk",
+			m.GetMeta().GetName(), record.FormatEnum(want.Medium), hypervisor.MaxDisks)
 	}
 	want.Machine = m.GetMeta().GetId()
 	v, err := volumes.PlanCreate(env, st, txn, want)
@@ -83,13 +89,17 @@ func mediumOf(st *catalog.State, m *argonv1.Machine, is argonv1.Medium) *argonv1
 }
 
 // setDrive inserts an image into a drive, replacing the current medium, or ejects the medium.
-func setDrive(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, drive argonv1.Medium, image string, eject bool) error {
+func setDrive(
+	env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, drive argonv1.Medium, image string,
+	eject bool,
+) error {
 	old := mediumOf(st, m, drive)
 	switch {
 	case image == "" && !eject:
 		return nil
 	case image == "" && old == nil:
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: its %s drive is empty", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, record.FormatEnum(drive))
+		return resource.Errorf(resource.ReasonUnsuitable, "%s: its %s drive is empty",
+			resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, record.FormatEnum(drive))
 	}
 	if old != nil {
 		if err := resource.CheckUnprotected("volume", old.GetMeta()); err != nil {
@@ -109,7 +119,9 @@ func setDrive(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1
 		return nil
 	}
 	// The default store does not apply, so that inserting a CD never makes a machine depend on Ceph.
-	return addMedium(env, st, txn, m, volumes.CreateOptions{Name: mediumName(st, m, image), Image: image, Medium: drive, Store: driver.Default})
+	return addMedium(env, st, txn, m, volumes.CreateOptions{
+		Name: mediumName(st, m, image), Image: image, Medium: drive, Store: driver.Default,
+	})
 }
 
 // checkBoot returns an error if the machine is set to boot from the network but cannot. It also
@@ -119,7 +131,8 @@ func checkBoot(st *catalog.State, m *argonv1.Machine) error {
 	switch {
 	case !resource.IsKnownEnum(once):
 		return resource.Invalidf("machine %s: invalid boot device %d", m.GetMeta().GetName(), once)
-	case once == argonv1.BootFrom_BOOT_FROM_CD && mediumOf(st, m, cd) == nil, once == argonv1.BootFrom_BOOT_FROM_FLOPPY && mediumOf(st, m, floppy) == nil:
+	case once == argonv1.BootFrom_BOOT_FROM_CD && mediumOf(st, m, cd) == nil,
+		once == argonv1.BootFrom_BOOT_FROM_FLOPPY && mediumOf(st, m, floppy) == nil:
 		return resource.Errorf(resource.ReasonUnsuitable, "%s: the %s drive is empty", about, record.FormatEnum(once)).
 			Suggest(resource.RemedyWith(resource.ActionInsertMedium, "machine", about.Name, record.FormatEnum(once)))
 	case once != argonv1.BootFrom_BOOT_FROM_UNSPECIFIED && checkBootOnce(s, once) != nil:
@@ -127,9 +140,11 @@ func checkBoot(st *catalog.State, m *argonv1.Machine) error {
 	case !hardware.BootsFromNetwork(s.GetModel(), once):
 		return nil
 	case len(s.GetNetworks()) == 0 || s.GetNetworks()[0].GetNetworkId() == "":
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: network boot requires the first NIC to be in a network: specify one with --network", about)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s: network boot requires the first NIC to be in a network: specify one with --network", about)
 	case len(s.GetNetworks()[0].GetAddresses()) > 0 && s.GetBootUrl() == "":
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: network boot requires a boot URL on this network: specify one with --boot-url", about)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s: network boot requires a boot URL on this network: specify one with --boot-url", about)
 	}
 	return nil
 }

@@ -62,7 +62,8 @@ func migrationTarget(st *catalog.State, m *argonv1.Machine, server string) (stri
 		if errors.Is(err, workload.ErrNoComputeRole) {
 			err = resource.WithRemedies(err, resource.RemedyWith(resource.ActionUpdate, "server", server, "roles"))
 		}
-		return "", resource.Errorf(resource.ReasonUnsuitable, "cannot migrate %s to server %s: %v", resource.Object{Kind: "machine", Name: name}, server, err)
+		return "", resource.Errorf(resource.ReasonUnsuitable, "cannot migrate %s to server %s: %v",
+			resource.Object{Kind: "machine", Name: name}, server, err)
 	}
 	return s.GetMeta().GetId(), nil
 }
@@ -72,20 +73,29 @@ func checkMigratable(st *catalog.State, m *argonv1.Machine) error {
 	name, status := m.GetMeta().GetName(), m.GetStatus()
 	switch mig := m.GetAssignment().GetMigration(); {
 	case mig != nil:
-		return resource.Errorf(resource.ReasonBusy, "%s is already being migrated to server %s; wait for the migration to finish", resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, mig.GetToServerId())).
+		return resource.Errorf(resource.ReasonBusy,
+			"%s is already being migrated to server %s; wait for the migration to finish",
+			resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, mig.GetToServerId())).
 			Suggest(resource.Remedy(resource.ActionCancelMigration, "machine", name))
 	case m.GetAssignment().GetMove() != nil:
-		return resource.Errorf(resource.ReasonBusy, "%s is already being moved off its server", resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonBusy, "%s is already being moved off its server",
+			resource.Object{Kind: "machine", Name: name})
 	case !record.ToRun(m):
-		return resource.Errorf(resource.ReasonNotRunning, "%s is not running: it is placed on a server when it starts, so it needs no migration", resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonNotRunning,
+			"%s is not running: it is placed on a server when it starts, so it needs no migration",
+			resource.Object{Kind: "machine", Name: name})
 	case !workload.CanSend(m):
-		return resource.Errorf(resource.ReasonNotRunning, "%s is %s, and can only be migrated while it is running", resource.Object{Kind: "machine", Name: name}, record.FormatEnum(status.GetState()))
+		return resource.Errorf(resource.ReasonNotRunning, "%s is %s, and can only be migrated while it is running",
+			resource.Object{Kind: "machine", Name: name}, record.FormatEnum(status.GetState()))
 	case !hardware.Migratable(m.GetSpec()):
-		return resource.Errorf(resource.ReasonUnsuitable, "%s has %s and cannot be live-migrated: stop it to move it", resource.Object{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec()))
+		return resource.Errorf(resource.ReasonUnsuitable, "%s has %s and cannot be live-migrated: stop it to move it",
+			resource.Object{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec()))
 	case workload.PendingCheckpoint(st, m) != nil:
-		return resource.Errorf(resource.ReasonBusy, "%s: a checkpoint is in progress: wait for it to finish", resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonBusy, "%s: a checkpoint is in progress: wait for it to finish",
+			resource.Object{Kind: "machine", Name: name})
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):
-		return resource.Errorf(resource.ReasonServerDown, "%s: server %s is down", resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, m.GetAssignment().GetServerId()))
+		return resource.Errorf(resource.ReasonServerDown, "%s: server %s is down",
+			resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, m.GetAssignment().GetServerId()))
 	}
 	return nil
 }
@@ -95,7 +105,9 @@ func checkMigratable(st *catalog.State, m *argonv1.Machine) error {
 func (s Service) CancelMigration(ctx context.Context, req *argonv1.CancelMigrationRequest) (*argonv1.CancelMigrationResponse, error) {
 	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
 		if m.GetAssignment().GetMigration() == nil {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s is not being migrated: it is on server %s", resource.Object{Kind: "machine", Name: req.GetName()}, resource.ServerName(st, m.GetAssignment().GetServerId()))
+			return resource.Errorf(resource.ReasonUnsuitable, "%s is not being migrated: it is on server %s",
+				resource.Object{Kind: "machine", Name: req.GetName()},
+				resource.ServerName(st, m.GetAssignment().GetServerId()))
 		}
 		m.Assignment.Migration.Cancel = true
 		return nil
@@ -108,7 +120,9 @@ func (s Service) CancelMigration(ctx context.Context, req *argonv1.CancelMigrati
 
 // ListMigrationTargets reports for every server whether a machine can be live-migrated to it. It
 // fails like MigrateMachine if the machine cannot be migrated at all.
-func (s Service) ListMigrationTargets(ctx context.Context, req *argonv1.ListMigrationTargetsRequest) (*argonv1.ListMigrationTargetsResponse, error) {
+func (s Service) ListMigrationTargets(
+	ctx context.Context, req *argonv1.ListMigrationTargetsRequest,
+) (*argonv1.ListMigrationTargetsResponse, error) {
 	st, err := s.Env.CurrentState(ctx)
 	if err != nil {
 		return nil, err

@@ -34,7 +34,8 @@ func (s Service) PauseMachine(ctx context.Context, req *argonv1.PauseMachineRequ
 func (s Service) UnpauseMachine(ctx context.Context, req *argonv1.UnpauseMachineRequest) (*argonv1.UnpauseMachineResponse, error) {
 	view, err := s.updateMachine(ctx, resource.AnyRevision(req.GetName()), func(_ *catalog.State, m *argonv1.Machine) error {
 		if !record.ToRun(m) {
-			return resource.Errorf(resource.ReasonNotRunning, "%s is %s, not paused", resource.Object{Kind: "machine", Name: req.GetName()}, stateWord(m))
+			return resource.Errorf(resource.ReasonNotRunning, "%s is %s, not paused",
+				resource.Object{Kind: "machine", Name: req.GetName()}, stateWord(m))
 		}
 		m.Run.Paused = false
 		return nil
@@ -50,5 +51,6 @@ func isPaused(m *argonv1.Machine) bool { return m.GetRun().GetPaused() && record
 
 func pausedError(m *argonv1.Machine) error {
 	name := m.GetMeta().GetName()
-	return resource.Errorf(resource.ReasonNotRunning, "%s is paused", resource.Object{Kind: "machine", Name: name}).Suggest(resource.Remedy(resource.ActionResume, "machine", name))
+	return resource.Errorf(resource.ReasonNotRunning, "%s is paused", resource.Object{Kind: "machine", Name: name}).
+		Suggest(resource.Remedy(resource.ActionResume, "machine", name))
 }

@@ -49,7 +49,8 @@ func checkPlatform(m *argonv1.Machine, hasFloppy bool) error {
 	}
 	onXen := record.Active(m) && m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN
 	if obstacle := hardware.XenObstacle(s); onXen && obstacle != "" {
-		return resource.Errorf(resource.ReasonRunning, "%s runs on Xen, where machines do not support %s", resource.Object{Kind: "machine", Name: name}, obstacle).
+		return resource.Errorf(resource.ReasonRunning, "%s runs on Xen, where machines do not support %s",
+			resource.Object{Kind: "machine", Name: name}, obstacle).
 			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
 	}
 	if hasFloppy && (onXen || hardware.WantsXen(s.GetModel()) || !hardware.BoardOf(s.GetModel().GetArchitecture()).IsPC()) {
@@ -71,7 +72,8 @@ func checkBootOnce(s *argonv1.MachineSpec, device argonv1.BootFrom) error {
 // planPlatformChange validates a change to an existing machine's architecture or kernel.
 func planPlatformChange(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
 	if architectureOf(old) != architectureOf(m) {
-		return resource.Invalidf("machine %s: the architecture cannot be changed: create another machine with the same volumes", m.GetMeta().GetName())
+		return resource.Invalidf("machine %s: the architecture cannot be changed: create another machine with the same volumes",
+			m.GetMeta().GetName())
 	}
 	if proto.Equal(old.GetSpec().GetDirectBoot(), m.GetSpec().GetDirectBoot()) {
 		return nil
@@ -87,7 +89,8 @@ func architectureOf(m *argonv1.Machine) argonv1.Architecture {
 func checkImages(st *catalog.State, m *argonv1.Machine, names ...string) error {
 	for _, name := range names {
 		if known := catalog.Named(&st.Images, name).GetArchitectures(); len(known) > 0 && !slices.Contains(known, architectureOf(m)) {
-			return resource.Invalidf("machine %s: image %s is for %s, not %s", m.GetMeta().GetName(), name, record.FormatArchitectures(known), record.FormatEnum(architectureOf(m)))
+			return resource.Invalidf("machine %s: image %s is for %s, not %s",
+				m.GetMeta().GetName(), name, record.FormatArchitectures(known), record.FormatEnum(architectureOf(m)))
 		}
 	}
 	return nil
@@ -127,7 +130,8 @@ func checkXenBoot(ctx context.Context, env *resource.Env, req *argonv1.CreateMac
 	default:
 		return nil, nil
 	}
-	return nil, resource.Errorf(resource.ReasonUnsuitable, "%s cannot boot in Xen mode %s, because it has no %s: use --xen-mode hvm or --kernel, or skip this check with --stopped",
+	return nil, resource.Errorf(resource.ReasonUnsuitable,
+		"%s cannot boot in Xen mode %s, because it has no %s: use --xen-mode hvm or --kernel, or skip this check with --stopped",
 		resource.Object{Kind: "image", Name: req.GetImage()}, record.FormatEnum(mode), missing)
 }
 
@@ -141,7 +145,8 @@ func claimBootImages(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) er
 	case boot.GetKernel() == "":
 		return resource.Invalidf("machine %s: an initrd or a kernel command line requires --kernel", name)
 	case len(line) > maxCommandLine || strings.ContainsFunc(line, func(r rune) bool { return r < ' ' || r > '~' }):
-		return resource.Invalidf("machine %s: invalid kernel command line (want at most %d printable ASCII characters)", name, maxCommandLine)
+		return resource.Invalidf("machine %s: invalid kernel command line (want at most %d printable ASCII characters)",
+			name, maxCommandLine)
 	}
 	formats := []image.Format{image.Kernel, image.Initrd}
 	for n, source := range record.BootImages(m) {
@@ -150,7 +155,8 @@ func claimBootImages(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) er
 			return resource.NotFound("image", source)
 		}
 		if i.GetSourceFormat() != string(formats[n]) {
-			return resource.Invalidf("machine %s: image %s has the format %s: import the file with --format %s", name, source, i.GetSourceFormat(), formats[n])
+			return resource.Invalidf("machine %s: image %s has the format %s: import the file with --format %s",
+				name, source, i.GetSourceFormat(), formats[n])
 		}
 		txn.Put(proto.CloneOf(i))
 	}

@@ -10,7 +10,9 @@ import (
 // QuiesceMachine freezes a guest's file systems until the caller cancels the call or disconnects,
 // or the freeze times out. The file systems are always thawed afterwards. For an app instance or a
 // file server in a container, the call flushes the volumes and then fails as if there were no agent.
-func (s Service) QuiesceMachine(ctx context.Context, req *argonv1.QuiesceMachineRequest, stream resource.Sender[argonv1.QuiesceMachineResponse]) error {
+func (s Service) QuiesceMachine(
+	ctx context.Context, req *argonv1.QuiesceMachineRequest, stream resource.Sender[argonv1.QuiesceMachineResponse],
+) error {
 	m, here, err := findWorkload(ctx, s.Env, req.GetName(), func(*argonv1.Machine) error { return nil })
 	if err != nil {
 		return err
@@ -32,5 +34,6 @@ func (s Service) QuiesceMachine(ctx context.Context, req *argonv1.QuiesceMachine
 	if <-f.Ended; ctx.Err() != nil {
 		return nil
 	}
-	return resource.Errorf(resource.ReasonTimeout, "%s: guest file system freeze timed out after %v; thawed", resource.Object{Kind: "machine", Name: req.GetName()}, s.Freezer.Limit)
+	return resource.Errorf(resource.ReasonTimeout, "%s: guest file system freeze timed out after %v; thawed",
+		resource.Object{Kind: "machine", Name: req.GetName()}, s.Freezer.Limit)
 }

@@ -18,7 +18,8 @@ import (
 func checkScheduling(name string, s *argonv1.MachineSpec) error {
 	switch delay := s.GetStartDelay().AsDuration(); {
 	case s.GetStartOrder() > hardware.MaxStartOrder:
-		return resource.Invalidf("machine %s: invalid start order %d (want 1-%d, or 0 for none)", name, s.GetStartOrder(), hardware.MaxStartOrder)
+		return resource.Invalidf("machine %s: invalid start order %d (want 1-%d, or 0 for none)",
+			name, s.GetStartOrder(), hardware.MaxStartOrder)
 	case delay < 0 || delay > hardware.MaxStartDelay:
 		return resource.Invalidf("machine %s: invalid start delay %v (want 0s to %v)", name, delay, hardware.MaxStartDelay)
 	case delay > 0 && s.GetStartOrder() == 0:
@@ -27,7 +28,8 @@ func checkScheduling(name string, s *argonv1.MachineSpec) error {
 	if err := hardware.CheckDedicated(s); err != nil {
 		return resource.Invalidf("machine %s: %w", name, err)
 	}
-	return resource.SetLabels("machine", &argonv1.Meta{Name: name}, s.GetServerLabels(), nil) // Server labels follow the rules of all labels.
+	// Server labels follow the rules of all labels.
+	return resource.SetLabels("machine", &argonv1.Meta{Name: name}, s.GetServerLabels(), nil)
 }
 
 // checkSchedulingChange rejects changes that a machine with a guest or saved memory cannot follow.
@@ -40,16 +42,19 @@ func checkSchedulingChange(l *placement.Ledgers, st *catalog.State, old, m *argo
 		return nil
 	case is.GetTemplate():
 		change = "become a template"
-	case was.GetCpuset() != is.GetCpuset() || was.GetHugePageBytes() != is.GetHugePageBytes() || !slices.Equal(was.GetDevicePools(), is.GetDevicePools()):
+	case was.GetCpuset() != is.GetCpuset() || was.GetHugePageBytes() != is.GetHugePageBytes() ||
+		!slices.Equal(was.GetDevicePools(), is.GetDevicePools()):
 		change = "change its CPU set, huge pages or host devices"
 	case is.GetHugePageBytes() != 0 && was.GetMemoryBytes() != is.GetMemoryBytes():
 		change = "change the size of memory in huge pages"
-	case record.ToRun(m) && !maps.Equal(was.GetServerLabels(), is.GetServerLabels()) && workload.CheckServerLabels(m, st.Servers.Get(m.GetAssignment().GetServerId())) != nil:
+	case record.ToRun(m) && !maps.Equal(was.GetServerLabels(), is.GetServerLabels()) &&
+		workload.CheckServerLabels(m, st.Servers.Get(m.GetAssignment().GetServerId())) != nil:
 		return checkPlaceable(l.Of(st), m)
 	default:
 		return nil
 	}
-	return resource.Errorf(resource.ReasonRunning, "%s must be stopped to %s", resource.Object{Kind: "machine", Name: name}, change).Suggest(resource.Remedy(resource.ActionStop, "machine", name))
+	return resource.Errorf(resource.ReasonRunning, "%s must be stopped to %s",
+		resource.Object{Kind: "machine", Name: name}, change).Suggest(resource.Remedy(resource.ActionStop, "machine", name))
 }
 
 // rejectTemplate returns an error if a machine is a template.
@@ -57,5 +62,7 @@ func rejectTemplate(m *argonv1.Machine) error {
 	if !m.GetSpec().GetTemplate() {
 		return nil
 	}
-	return resource.Errorf(resource.ReasonUnsuitable, "%s is a template and cannot run: clone it, or convert it back with --template=false", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()})
+	return resource.Errorf(resource.ReasonUnsuitable,
+		"%s is a template and cannot run: clone it, or convert it back with --template=false",
+		resource.Object{Kind: "machine", Name: m.GetMeta().GetName()})
 }

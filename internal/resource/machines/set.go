@@ -36,7 +36,9 @@ func (s Service) SetMachine(ctx context.Context, req *argonv1.SetMachineRequest)
 
 // planUpdate applies the requested changes to m and returns those that take effect only at the next
 // start.
-func planUpdate(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) (later []string, err error) {
+func planUpdate(
+	env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest,
+) (later []string, err error) {
 	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
 	if err := setSpec(name, m.GetSpec(), req.GetSpec(), req.GetUpdateMask()); err != nil {
 		return nil, err
@@ -54,8 +56,12 @@ func planUpdate(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argon
 			return nil, err
 		}
 	}
-	if m.GetRun().GetResume() != nil && (old.GetSpec().GetCpus() != m.GetSpec().GetCpus() || old.GetSpec().GetMemoryBytes() != m.GetSpec().GetMemoryBytes()) {
-		return nil, resource.Errorf(resource.ReasonSuspended, "%s: cannot change vCPUs or memory before it resumes from saved memory: resume it first", resource.Object{Kind: "machine", Name: name})
+	if m.GetRun().GetResume() != nil &&
+		(old.GetSpec().GetCpus() != m.GetSpec().GetCpus() ||
+			old.GetSpec().GetMemoryBytes() != m.GetSpec().GetMemoryBytes()) {
+		return nil, resource.Errorf(resource.ReasonSuspended,
+			"%s: cannot change vCPUs or memory before it resumes from saved memory: resume it first",
+			resource.Object{Kind: "machine", Name: name})
 	}
 	if err := setPorts(st, txn, m, req); err != nil {
 		return nil, err
@@ -63,7 +69,8 @@ func planUpdate(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argon
 	if err := setDevices(env, st, txn, m, req); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(planPlatformChange(st, txn, old, m), checkPlatform(m, req.GetInsertFloppy() != "" || placement.HasFloppy(st, m))); err != nil {
+	if err := cmp.Or(planPlatformChange(st, txn, old, m),
+		checkPlatform(m, req.GetInsertFloppy() != "" || placement.HasFloppy(st, m))); err != nil {
 		return nil, err
 	}
 	if err := planShares(st, txn, old, m); err != nil {
@@ -113,7 +120,8 @@ func setMachineVersion(st *catalog.State, m *argonv1.Machine, version string) er
 	case !record.IsMachineVersion(version) || record.VersionRank(version) < record.VersionRank(record.OldestQEMU):
 		return resource.Invalidf("%s: invalid machine version %.20q (want %s or later)", about, version, record.OldestQEMU)
 	case !record.CanPin(version, "", st.Servers.Values()):
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: no server's QEMU has machine version %s: choose an older one", about, version)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s: no server's QEMU has machine version %s: choose an older one", about, version)
 	}
 	m.MachineVersion = version
 	return nil
@@ -144,9 +152,12 @@ func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 	closed := map[bool][]uint32{false: req.GetUnpublish(), true: req.GetUnpublishUdp()}
 	for _, udp := range []bool{false, true} {
 		for _, port := range closed[udp] {
-			kept := slices.DeleteFunc(slices.Clone(m.GetSpec().GetPorts()), func(p *argonv1.PublishedPort) bool { return p.GetClusterPort() == port && p.GetUdp() == udp })
+			kept := slices.DeleteFunc(slices.Clone(m.GetSpec().GetPorts()), func(p *argonv1.PublishedPort) bool {
+				return p.GetClusterPort() == port && p.GetUdp() == udp
+			})
 			if len(kept) == len(m.GetSpec().GetPorts()) {
-				return resource.Errorf(resource.ReasonUnsuitable, "%s: port %s is not published", resource.Object{Kind: "machine", Name: name}, record.FormatPort(port, udp)).
+				return resource.Errorf(resource.ReasonUnsuitable, "%s: port %s is not published",
+					resource.Object{Kind: "machine", Name: name}, record.FormatPort(port, udp)).
 					Suggest(resource.Remedy(resource.ActionShow, "machine", name))
 			}
 			m.Spec.Ports = kept
@@ -188,20 +199,30 @@ func setDevices(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argon
 		return err
 	}
 	if len(m.GetSpec().GetContainer().GetMounts()) > 0 && (len(req.GetDetach()) > 0 || req.GetBoot() != "") {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: the app's volume mounts cannot be changed after creation: create another machine with the same volumes", resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s: the app's volume mounts cannot be changed after creation: create another machine with the same volumes",
+			resource.Object{Kind: "machine", Name: name})
 	}
 	switch runs := m.GetAssignment().GetServerId() != ""; {
 	case record.KeepsMemory(m):
-		return resource.Errorf(resource.ReasonSuspended, "%s is suspended or resuming from saved memory, so its devices cannot change: resume it first", resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonSuspended,
+			"%s is suspended or resuming from saved memory, so its devices cannot change: resume it first",
+			resource.Object{Kind: "machine", Name: name})
 	case record.Active(m) && stopped:
-		return resource.Errorf(resource.ReasonRunning, "%s is running or starting: boot device, firmware, acceleration and hardware can only be changed while it is stopped", resource.Object{Kind: "machine", Name: name}).
+		return resource.Errorf(resource.ReasonRunning,
+			"%s is running or starting: boot device, firmware, acceleration and hardware can only be changed while it is stopped",
+			resource.Object{Kind: "machine", Name: name}).
 			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
 	case runs && !record.ToRun(m):
-		return resource.Errorf(resource.ReasonBusy, "%s is stopping: wait until it has stopped", resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonBusy, "%s is stopping: wait until it has stopped",
+			resource.Object{Kind: "machine", Name: name})
 	case m.GetAssignment().GetMigration() != nil || m.GetAssignment().GetMove() != nil:
-		return resource.Errorf(resource.ReasonBusy, "%s is being migrated or restarted: wait until it is running again", resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonBusy, "%s is being migrated or restarted: wait until it is running again",
+			resource.Object{Kind: "machine", Name: name})
 	case runs && !acceptsDevices(m, nics, drives || changesDisks(req)):
-		return resource.Errorf(resource.ReasonRunning, "%s is running, and its hardware does not support hot-plugging this device", resource.Object{Kind: "machine", Name: name}).
+		return resource.Errorf(resource.ReasonRunning,
+			"%s is running, and its hardware does not support hot-plugging this device",
+			resource.Object{Kind: "machine", Name: name}).
 			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
 	case runs: // record the active hardware now, in case the agent has not recorded it yet
 		m.Assignment.ActiveHardware = record.EffectiveHardware(old)
@@ -211,7 +232,8 @@ func setDevices(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argon
 			return err
 		}
 	}
-	if err := cmp.Or(setDrive(env, st, txn, m, cd, req.GetInsertCd(), req.GetEjectCd()), setDrive(env, st, txn, m, floppy, req.GetInsertFloppy(), req.GetEjectFloppy())); err != nil {
+	if err := cmp.Or(setDrive(env, st, txn, m, cd, req.GetInsertCd(), req.GetEjectCd()),
+		setDrive(env, st, txn, m, floppy, req.GetInsertFloppy(), req.GetEjectFloppy())); err != nil {
 		return err
 	}
 	if err := setDisks(env, st, txn, m, req); err != nil {
@@ -227,7 +249,8 @@ func setDevices(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argon
 func setDisks(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	name := m.GetMeta().GetName()
 	if runs := m.GetAssignment().GetServerId() != ""; runs && changesDisks(req) && !hardware.SupportsHotplug(m.GetSpec().GetModel()) {
-		return resource.Errorf(resource.ReasonRunning, "%s is running, and its hardware does not support disk hot-plug", resource.Object{Kind: "machine", Name: name}).
+		return resource.Errorf(resource.ReasonRunning, "%s is running, and its hardware does not support disk hot-plug",
+			resource.Object{Kind: "machine", Name: name}).
 			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
 	}
 	for _, volume := range req.GetDetach() {
@@ -235,12 +258,17 @@ func setDisks(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1
 		i := slices.Index(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
 		switch runs := m.GetAssignment().GetServerId() != ""; {
 		case !ok || i < 0:
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s is not attached", resource.Object{Kind: "machine", Name: name}, volume).
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s is not attached",
+				resource.Object{Kind: "machine", Name: name}, volume).
 				Suggest(resource.Remedy(resource.ActionShow, "machine", name))
 		case slices.Contains(hardware.Stores(m.GetSpec()), v.GetMedium()):
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s holds the machine's %s state and cannot be detached", resource.Object{Kind: "machine", Name: name}, volume, record.FormatEnum(v.GetMedium()))
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s: volume %s holds the machine's %s state and cannot be detached",
+				resource.Object{Kind: "machine", Name: name}, volume, record.FormatEnum(v.GetMedium()))
 		case runs && i == 0:
-			return resource.Errorf(resource.ReasonRunning, "%s is running from boot volume %s, so that volume cannot be detached", resource.Object{Kind: "machine", Name: name}, volume).
+			return resource.Errorf(resource.ReasonRunning,
+				"%s is running from boot volume %s, so that volume cannot be detached",
+				resource.Object{Kind: "machine", Name: name}, volume).
 				Suggest(resource.Remedy(resource.ActionStop, "machine", name))
 		case runs && slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()):
 			continue
@@ -274,7 +302,8 @@ func setDisks(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1
 			return err
 		}
 		if home, at := driver.Home(v), m.GetAssignment().GetServerId(); home != "" && at != "" && home != at {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s runs on server %s, and volume %s is local to server %s: migrate the machine there first",
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s runs on server %s, and volume %s is local to server %s: migrate the machine there first",
 				resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, at), volume, resource.ServerName(st, home))
 		}
 		if err := checkCephClient(st, m, v); err != nil {
@@ -292,7 +321,9 @@ func setDisks(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1
 		v, _ := resource.ByName(&st.Volumes, volume)
 		i := slices.Index(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
 		if i < 0 {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s is not attached: attach it with --attach %s", resource.Object{Kind: "machine", Name: name}, volume, volume)
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s: volume %s is not attached: attach it with --attach %s",
+				resource.Object{Kind: "machine", Name: name}, volume, volume)
 		}
 		m.Spec.VolumeIds = slices.Insert(slices.Delete(m.GetSpec().GetVolumeIds(), i, i+1), 0, v.GetMeta().GetId())
 	}
@@ -326,7 +357,9 @@ func createDisks(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argo
 		if slices.ContainsFunc(disks[:i], func(other *argonv1.NewDisk) bool { return other.GetName() == d.GetName() }) {
 			return resource.Invalidf("machine %s: duplicate new disk %s", m.GetMeta().GetName(), d.GetName())
 		}
-		v, err := volumes.PlanCreate(env, st, txn, volumes.CreateOptions{Name: d.GetName(), Size: d.GetSizeBytes(), Storage: d.GetStorage(), Untrusted: true})
+		v, err := volumes.PlanCreate(env, st, txn, volumes.CreateOptions{
+			Name: d.GetName(), Size: d.GetSizeBytes(), Storage: d.GetStorage(), Untrusted: true,
+		})
 		if err != nil {
 			return err
 		}

@@ -39,10 +39,12 @@ func applyNetworkRequest(st *catalog.State, m, old *argonv1.Machine, req *argonv
 		}
 		i := slices.IndexFunc(list, is)
 		if i < 0 {
-			return false, resource.Errorf(resource.ReasonUnsuitable, "%s is not in network %s", resource.Object{Kind: "machine", Name: name}, left).
+			return false, resource.Errorf(resource.ReasonUnsuitable, "%s is not in network %s",
+				resource.Object{Kind: "machine", Name: name}, left).
 				Suggest(resource.Remedy(resource.ActionShow, "machine", name))
 		}
-		if again := slices.IndexFunc(joins, is); again >= 0 { // leaving and rejoining a network gives the interface a new address but keeps its position
+		again := slices.IndexFunc(joins, is)
+		if again >= 0 { // leaving and rejoining a network gives the interface a new address but keeps its position
 			if m.GetAssignment().GetServerId() == "" {
 				joins[again].Mac = cmp.Or(joins[again].GetMac(), list[i].GetMac())
 			}
@@ -55,7 +57,8 @@ func applyNetworkRequest(st *catalog.State, m, old *argonv1.Machine, req *argonv
 	for _, n := range joins {
 		id := networks.NetworkID(st, n.GetNetworkId())
 		if id != "" && slices.ContainsFunc(list, func(has *argonv1.NetworkInterface) bool { return has.GetNetworkId() == id }) {
-			return false, resource.Errorf(resource.ReasonExists, "%s is already in network %s", resource.Object{Kind: "machine", Name: name}, n.GetNetworkId())
+			return false, resource.Errorf(resource.ReasonExists, "%s is already in network %s",
+				resource.Object{Kind: "machine", Name: name}, n.GetNetworkId())
 		}
 	}
 	m.Spec.Networks = append(list, joins...)
@@ -71,7 +74,8 @@ func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 	for _, n := range m.GetSpec().GetNetworks() {
 		n.NetworkId = networks.NetworkID(st, n.GetNetworkId())
 		// An interface that stays in its network keeps its addresses unless others are requested.
-		if i := slices.IndexFunc(had, func(h *argonv1.NetworkInterface) bool { return h.GetNetworkId() == n.GetNetworkId() }); i >= 0 && len(n.GetAddresses()) == 0 {
+		i := slices.IndexFunc(had, func(h *argonv1.NetworkInterface) bool { return h.GetNetworkId() == n.GetNetworkId() })
+		if i >= 0 && len(n.GetAddresses()) == 0 {
 			n.Addresses = had[i].GetAddresses()
 		}
 	}
@@ -84,7 +88,8 @@ func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 		return err
 	}
 	// Validate again, because a generated MAC address may duplicate that of another interface.
-	return cmp.Or(networks.CheckNetworks(m.GetMeta().GetName(), m.GetSpec().GetNetworks()), networks.JoinNetworks(st, m), networks.CheckPortsRoutable(st, m), networks.CheckFloatingIPsRoutable(st, m))
+	return cmp.Or(networks.CheckNetworks(m.GetMeta().GetName(), m.GetSpec().GetNetworks()),
+		networks.JoinNetworks(st, m), networks.CheckPortsRoutable(st, m), networks.CheckFloatingIPsRoutable(st, m))
 }
 
 // hotplugNetworks gives each changed interface a MAC address that differs from those of the guest's
@@ -104,12 +109,15 @@ func hotplugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 		before := matchInterface(n, i, had)
 		switch {
 		case i == 0 && before != had[0]:
-			return resource.Errorf(resource.ReasonRunning, "%s: published ports forward to the first NIC, which cannot change while the machine is running", is).
+			return resource.Errorf(resource.ReasonRunning,
+				"%s: published ports forward to the first NIC, which cannot change while the machine is running", is).
 				Suggest(resource.Remedy(resource.ActionStop, "machine", name))
 		case before != nil:
 			n.Mac, n.Addresses = before.GetMac(), before.GetAddresses()
 		case slices.Contains(busy, n.GetMac()):
-			return resource.Errorf(resource.ReasonRunning, "%s: the guest has not released the NIC with MAC address %s: use another MAC address for the new NIC, or stop the machine", is, n.GetMac())
+			return resource.Errorf(resource.ReasonRunning,
+				"%s: the guest has not released the NIC with MAC address %s: use another MAC address for the new NIC, or stop the machine",
+				is, n.GetMac())
 		}
 	}
 	m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), wanted, nil, busy...)
@@ -139,11 +147,13 @@ func checkNetworksReachable(st *catalog.State, m *argonv1.Machine) error {
 	s := st.Servers.Get(m.GetAssignment().GetServerId())
 	is, on := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, s.GetMeta().GetName()
 	if record.InNetwork(m) && !record.HasCapability(s, record.CapNetworks) {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s runs on server %s, which does not support networks: check that server's log, or migrate the machine first", is, on)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s runs on server %s, which does not support networks: check that server's log, or migrate the machine first", is, on)
 	}
 	for _, n := range m.GetSpec().GetNetworks() {
 		if lan := st.Networks.Get(n.GetNetworkId()).GetSpec().GetBridged(); lan != nil && !record.SupportsBridged(s, lan) {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s runs on server %s, which has no %s: migrate it first", is, on, record.BridgedRequirement(lan))
+			return resource.Errorf(resource.ReasonUnsuitable, "%s runs on server %s, which has no %s: migrate it first",
+				is, on, record.BridgedRequirement(lan))
 		}
 	}
 	return nil

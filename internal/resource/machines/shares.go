@@ -24,7 +24,8 @@ var validSharePath = regexp.MustCompile(`^(/[A-Za-z0-9_.@+=-]+)+$`)
 // CheckSharePath validates the path at which a workload or a server mounts a share.
 func CheckSharePath(is resource.Object, share, at string) error {
 	if clean := path.Clean(at); !validSharePath.MatchString(clean) || len(clean) > 255 {
-		return resource.Invalidf("%s: share %s: invalid mount path %.60q (want an absolute path such as /data, of letters, digits and _.@+=-)", is, share, at)
+		return resource.Invalidf("%s: share %s: invalid mount path %.60q (want an absolute path such as /data, of letters, digits and _.@+=-)",
+			is, share, at)
 	}
 	return nil
 }
@@ -47,7 +48,8 @@ func CheckShares(st *catalog.State, is resource.Object, s *argonv1.MachineSpec, 
 		case app.GetSubvolume().GetBackupJobId() != "":
 			return resource.Errorf(resource.ReasonUnsuitable, "%s: share %s is still being restored from a backup", is, use.GetName())
 		case app.GetSubvolume() != nil && is.Kind != "machine" && sharerecord.Settings(app).GetRootSquash():
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: share %s has root squash, which a direct mount of CephFS cannot enforce", is, use.GetName())
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s: share %s has root squash, which a direct mount of CephFS cannot enforce", is, use.GetName())
 		case !slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == network }):
 			return resource.Errorf(resource.ReasonUnsuitable, "%s: share %s is in network %s, and the %s has no NIC there",
 				is, use.GetName(), st.Networks.Get(network).GetMeta().GetName(), is.Kind)
@@ -80,7 +82,8 @@ func checkNotNested(is resource.Object, s *argonv1.MachineSpec, paths []string) 
 	})
 	for _, use := range s.GetShares() {
 		if i := slices.IndexFunc(paths, func(p string) bool { return strings.HasPrefix(p, use.GetPath()+"/") }); i >= 0 {
-			return resource.Invalidf("%s: mount path %s is inside share %s, whose other clients could redirect it: mount it elsewhere, and put a symlink in the share", is, paths[i], use.GetName())
+			return resource.Invalidf("%s: mount path %s is inside share %s, whose other clients could redirect it: mount it elsewhere, and put a symlink in the share",
+				is, paths[i], use.GetName())
 		}
 	}
 	return nil
@@ -105,16 +108,21 @@ func planShares(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) er
 		switch {
 		case use.GetPath() == "":
 		case old != nil && !slices.ContainsFunc(old.GetSpec().GetShares(), mounted):
-			return resource.Errorf(resource.ReasonUnsuitable, "%s exists, and cloud-init mounts shares only at the first boot: grant access to share %s without a path, and mount it in the guest", is, use.GetName())
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s exists, and cloud-init mounts shares only at the first boot: grant access to share %s without a path, and mount it in the guest",
+				is, use.GetName())
 		case s.GetContainer() != nil:
-			return resource.Errorf(resource.ReasonUnsuitable, "%s is built from a container image and cannot mount share %s: run the image as an app", is, use.GetName())
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s is built from a container image and cannot mount share %s: run the image as an app", is, use.GetName())
 		case seed.SetsMounts(s.GetCloudInit().GetUserData()):
-			return resource.Invalidf("%s: the user data has a mounts key, which would replace the mount of share %s: create the machine without the share, allow it access, and list the share in the user data", is, use.GetName())
+			return resource.Invalidf("%s: the user data has a mounts key, which would replace the mount of share %s: create the machine without the share, allow it access, and list the share in the user data",
+				is, use.GetName())
 		case s.GetCloudInit() == nil && old == nil:
 			s.CloudInit = &argonv1.CloudInit{Revision: 1}
 		}
 	}
-	if old == nil || !slices.EqualFunc(old.GetSpec().GetShares(), s.GetShares(), func(a, b *argonv1.ShareMount) bool { return proto.Equal(a, b) }) {
+	if old == nil || !slices.EqualFunc(old.GetSpec().GetShares(), s.GetShares(),
+		func(a, b *argonv1.ShareMount) bool { return proto.Equal(a, b) }) {
 		GuardShares(st, s, txn)
 	}
 	return nil

@@ -87,11 +87,13 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 	case s.GetMemoryBytes()%resource.MiB != 0:
 		return resource.Invalidf("machine %s: memory size of %d bytes is not a multiple of 1 MiB", name, s.GetMemoryBytes())
 	case s.GetMemoryBytes() < minMemory || s.GetMemoryBytes() > MaxMemory:
-		return resource.Invalidf("machine %s: invalid memory size %s (want %s to %s)", name, humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(minMemory), humanize.IBytes(MaxMemory))
+		return resource.Invalidf("machine %s: invalid memory size %s (want %s to %s)",
+			name, humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(minMemory), humanize.IBytes(MaxMemory))
 	case !resource.IsKnownEnum(s.GetModel().GetHypervisor()) || !resource.IsKnownEnum(s.GetModel().GetXenMode()):
 		return resource.Invalidf("machine %s: invalid hypervisor or Xen mode", name)
 	case !resource.IsKnownEnum(s.GetAcceleration()) || s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN:
-		return resource.Invalidf("machine %s: invalid acceleration %s (want auto, kvm or tcg)", name, record.FormatEnum(s.GetAcceleration()))
+		return resource.Invalidf("machine %s: invalid acceleration %s (want auto, kvm or tcg)",
+			name, record.FormatEnum(s.GetAcceleration()))
 	case !resource.IsKnownEnum(s.GetFirmware()):
 		return resource.Invalidf("machine %s: invalid firmware %s (want bios or uefi)", name, record.FormatEnum(s.GetFirmware()))
 	case s.GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED && !resource.IsKnownEnum(s.GetRebalance()):
@@ -101,13 +103,15 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 	case len(s.GetAntiAffinity()) > maxAffinityLen || len(s.GetAffinity()) > maxAffinityLen:
 		return resource.Invalidf("machine %s: affinity or anti-affinity group name is too long (limit %d characters)", name, maxAffinityLen)
 	case !resource.IsKnownEnum(s.GetOnFailure()):
-		return resource.Invalidf("machine %s: invalid failover policy %s (want restart, resume or stay)", name, record.FormatEnum(s.GetOnFailure()))
+		return resource.Invalidf("machine %s: invalid failover policy %s (want restart, resume or stay)",
+			name, record.FormatEnum(s.GetOnFailure()))
 	case stop < MinStopTimeout || stop > MaxStopTimeout:
 		return resource.Invalidf("machine %s: invalid stop timeout %v (want %v to %v)", name, stop, MinStopTimeout, MaxStopTimeout)
 	case every != 0 && every < minCheckpointEvery:
 		return resource.Invalidf("machine %s: invalid checkpoint interval %v (want at least %v)", name, every, minCheckpointEvery)
 	case every != 0 && !hardware.Migratable(s):
-		return resource.Invalidf("machine %s: checkpoints are not supported with %s: disable periodic checkpoints, or use other hardware", name, hardware.MigrationObstacle(s))
+		return resource.Invalidf("machine %s: checkpoints are not supported with %s: disable periodic checkpoints, or use other hardware",
+			name, hardware.MigrationObstacle(s))
 	case s.GetCheckpointsKept() > maxCheckpoints:
 		return resource.Invalidf("machine %s: too many checkpoints to keep: %d (limit %d)", name, s.GetCheckpointsKept(), maxCheckpoints)
 	}
@@ -128,7 +132,8 @@ const maxBootURL = 255
 func checkHardware(s *argonv1.MachineSpec) error {
 	u, err := url.Parse(s.GetBootUrl())
 	switch most := s.GetMaxMemoryBytes(); {
-	case s.GetBootUrl() != "" && (err != nil || u.Scheme != "http" && u.Scheme != "tftp" || u.Host == "" || len(s.GetBootUrl()) > maxBootURL):
+	case s.GetBootUrl() != "" &&
+		(err != nil || u.Scheme != "http" && u.Scheme != "tftp" || u.Host == "" || len(s.GetBootUrl()) > maxBootURL):
 		return fmt.Errorf("invalid boot URL %.60q (want an http or tftp URL of at most %d bytes)", fetch.Redact(s.GetBootUrl()), maxBootURL)
 	case err == nil && u.User != nil:
 		return errors.New("a boot URL cannot contain credentials, because DHCP and listings expose it: give --boot-url without them")
@@ -137,7 +142,8 @@ func checkHardware(s *argonv1.MachineSpec) error {
 	case s.GetMaxCpus() != 0 && (s.GetMaxCpus() < s.GetCpus() || s.GetMaxCpus() > MaxCPUs):
 		return fmt.Errorf("invalid maximum vCPU count %d (want --max-cpus %d to %d, or 0)", s.GetMaxCpus(), s.GetCpus(), MaxCPUs)
 	case most != 0 && (most < s.GetMemoryBytes() || most > MaxMemory):
-		return fmt.Errorf("invalid maximum memory %s (want --max-memory %s to %s, or 0)", humanize.IBytes(most), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(MaxMemory))
+		return fmt.Errorf("invalid maximum memory %s (want --max-memory %s to %s, or 0)",
+			humanize.IBytes(most), humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(MaxMemory))
 	case s.GetModel().GetCpuType() != "" && s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG:
 		return errors.New("a CPU type requires KVM: remove --cpu-type, or use another --acceleration")
 	case s.GetSystemUuid() != "" && !strings.EqualFold(hypervisor.ParseUUID(s.GetSystemUuid()), s.GetSystemUuid()):

@@ -61,8 +61,11 @@ func (s Service) ImportMachine(ctx context.Context, stream machineImport) error 
 	if err != nil {
 		return err
 	}
-	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", view.GetMachine().GetMeta().GetId(), req.GetName(), "machine-imported", "imported from disk files")
-	return stream.Send(&argonv1.ImportMachineResponse{Phase: "done", Machine: view, Warnings: resource.Texts(warnings), Hints: resource.Actionable(warnings...)})
+	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", view.GetMachine().GetMeta().GetId(),
+		req.GetName(), "machine-imported", "imported from disk files")
+	return stream.Send(&argonv1.ImportMachineResponse{
+		Phase: "done", Machine: view, Warnings: resource.Texts(warnings), Hints: resource.Actionable(warnings...),
+	})
 }
 
 // checkImport validates an import request in advance, so that a bad request fails before the files
@@ -73,7 +76,8 @@ func checkImport(ctx context.Context, env *resource.Env, req *argonv1.CreateMach
 		return err
 	}
 	if st.Servers.Get(env.ServerID).GetWitness() {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and has no disks: import on another server", resource.Object{Kind: "server", Name: resource.ServerName(st, env.ServerID)})
+		return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and has no disks: import on another server",
+			resource.Object{Kind: "server", Name: resource.ServerName(st, env.ServerID)})
 	}
 	if err := resource.CheckName("machine", req.GetName()); err != nil {
 		return err
@@ -93,7 +97,10 @@ func checkImport(ctx context.Context, env *resource.Env, req *argonv1.CreateMach
 
 // receiveDisks receives all files. The caller must close the results, even on error. The machine
 // description in the first OVA fills in the fields that req leaves unset.
-func receiveDisks(ctx context.Context, env *resource.Env, stream machineImport, req *argonv1.CreateMachineRequest, report func(image.Progress)) ([]*image.Received, error) {
+func receiveDisks(
+	ctx context.Context, env *resource.Env, stream machineImport, req *argonv1.CreateMachineRequest,
+	report func(image.Progress),
+) ([]*image.Received, error) {
 	in := &filesReader{stream: stream}
 	var given []*image.Received
 	disks := 0
@@ -109,7 +116,8 @@ func receiveDisks(ctx context.Context, env *resource.Env, stream machineImport, 
 			return given, resource.Invalidf("invalid SHA-256 checksum %q (want 64 hexadecimal digits)", file.GetSha256())
 		}
 		g, err := env.Images.Receive(ctx, image.Request{
-			Data: in, Format: image.Format(file.GetFormat()), SHA256: file.GetSha256(), Size: int64(min(file.GetSizeBytes(), image.MaxSize)),
+			Data: in, Format: image.Format(file.GetFormat()), SHA256: file.GetSha256(),
+			Size: int64(min(file.GetSizeBytes(), image.MaxSize)),
 		}, report)
 		if err != nil {
 			return given, fmt.Errorf("%s: %w", file.GetName(), err)
@@ -193,7 +201,10 @@ func (r *filesReader) Read(p []byte) (int, error) {
 }
 
 // createImportedMachine creates and fills the volumes, and then creates the machine.
-func createImportedMachine(ctx context.Context, env *resource.Env, s Service, req *argonv1.CreateMachineRequest, given []*image.Received, report func(image.Progress)) (*argonv1.MachineView, []*argonv1.Hint, error) {
+func createImportedMachine(
+	ctx context.Context, env *resource.Env, s Service, req *argonv1.CreateMachineRequest, given []*image.Received,
+	report func(image.Progress),
+) (*argonv1.MachineView, []*argonv1.Hint, error) {
 	st, err := env.CurrentState(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -246,7 +257,10 @@ func createVolumes(
 				if n := len(disks); n > 0 {
 					name = fmt.Sprintf("%.60s-%d", name, n+1)
 				}
-				want := volumes.CreateOptions{Name: name, Size: volumes.RoundUpMiB(uint64(size)), Replicas: req.GetReplicas(), Storage: req.GetStorage(), Untrusted: true, TemporaryFor: run}
+				want := volumes.CreateOptions{
+					Name: name, Size: volumes.RoundUpMiB(uint64(size)), Replicas: req.GetReplicas(),
+					Storage: req.GetStorage(), Untrusted: true, TemporaryFor: run,
+				}
 				v, err := volumes.PlanCreate(env, st, txn, want)
 				if err != nil {
 					return err
@@ -317,7 +331,8 @@ func withAttached(
 	cancel()
 	<-ended
 	if err != nil && lost && c.Err() != nil {
-		return resource.Errorf(resource.ReasonInterrupted, "%s is no longer attached to this server: %w", resource.Object{Kind: "volume", Name: volume}, c.Err())
+		return resource.Errorf(resource.ReasonInterrupted, "%s is no longer attached to this server: %w",
+			resource.Object{Kind: "volume", Name: volume}, c.Err())
 	}
 	return err
 }
@@ -348,7 +363,9 @@ func warnOfDirectBoot(m *argonv1.Machine, stream resource.Sender[argonv1.ExportM
 
 // ExportMachine streams a stopped machine's disks as one file. If the machine is started during the
 // export, the machine takes over the disks and the export is aborted.
-func (s Service) ExportMachine(ctx context.Context, req *argonv1.ExportMachineRequest, stream resource.Sender[argonv1.ExportMachineResponse]) error {
+func (s Service) ExportMachine(
+	ctx context.Context, req *argonv1.ExportMachineRequest, stream resource.Sender[argonv1.ExportMachineResponse],
+) error {
 	st, err := s.Env.CurrentState(ctx)
 	if err != nil {
 		return err
@@ -359,7 +376,9 @@ func (s Service) ExportMachine(ctx context.Context, req *argonv1.ExportMachineRe
 		return err
 	}
 	if record.Active(m) {
-		return resource.Errorf(resource.ReasonRunning, "%s is running or starting, and only a stopped machine can be exported", resource.Object{Kind: "machine", Name: name}).
+		return resource.Errorf(resource.ReasonRunning,
+			"%s is running or starting, and only a stopped machine can be exported",
+			resource.Object{Kind: "machine", Name: name}).
 			Suggest(resource.Remedy(resource.ActionStop, "machine", name), resource.Remedy(resource.ActionExportSnapshot, "volume", ""))
 	}
 	ids := onlyDisks(st, record.DesiredDisks(m))
@@ -371,7 +390,8 @@ func (s Service) ExportMachine(ctx context.Context, req *argonv1.ExportMachineRe
 	var disks []*argonv1.Volume
 	for _, id := range ids {
 		if st.Volumes.Get(id) == nil {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s no longer exists", resource.Object{Kind: "machine", Name: name}, id)
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s no longer exists",
+				resource.Object{Kind: "machine", Name: name}, id)
 		}
 		disks = append(disks, st.Volumes.Get(id))
 	}
@@ -383,7 +403,8 @@ func (s Service) ExportMachine(ctx context.Context, req *argonv1.ExportMachineRe
 		}
 	}
 	about := image.Description{Name: name, MACs: macs, UUID: record.SystemUUID(m), Model: m.GetSpec().GetModel(), Hints: image.Hints{
-		CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()), Firmware: cmp.Or(record.FormatEnum(m.GetSpec().GetFirmware()), "bios"),
+		CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()),
+		Firmware: cmp.Or(record.FormatEnum(m.GetSpec().GetFirmware()), "bios"),
 	}}
 	if err := warnOfDirectBoot(m, stream); err != nil {
 		return err

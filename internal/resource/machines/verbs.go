@@ -44,7 +44,8 @@ func (s Service) ResetMachine(ctx context.Context, req *argonv1.ResetMachineRequ
 	if err := s.Env.Guests.Reset(ctx, m.GetMeta().GetId()); err != nil {
 		return nil, s.Env.GuestError(m, "reset", err)
 	}
-	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", m.GetMeta().GetId(), m.GetMeta().GetName(), "machine-reset", "reset by a user")
+	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", m.GetMeta().GetId(), m.GetMeta().GetName(),
+		"machine-reset", "reset by a user")
 	return &argonv1.ResetMachineResponse{Machine: apiview.Machine(s.Env.CachedState(ctx), m)}, nil
 }
 
@@ -60,17 +61,22 @@ func (s Service) RestartMachine(ctx context.Context, req *argonv1.RestartMachine
 			return resource.Errorf(resource.ReasonNotRunning, "%s is not running", resource.Object{Kind: "machine", Name: name}).
 				Suggest(resource.Remedy(resource.ActionStart, "machine", name))
 		case m.GetAssignment().GetMigration() != nil:
-			return resource.Errorf(resource.ReasonBusy, "%s is being migrated to server %s; wait for the migration to finish", resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, m.GetAssignment().GetMigration().GetToServerId())).
+			return resource.Errorf(resource.ReasonBusy,
+				"%s is being migrated to server %s; wait for the migration to finish",
+				resource.Object{Kind: "machine", Name: name},
+				resource.ServerName(st, m.GetAssignment().GetMigration().GetToServerId())).
 				Suggest(resource.Remedy(resource.ActionCancelMigration, "machine", name))
 		case workload.PendingCheckpoint(st, m) != nil:
-			return resource.Errorf(resource.ReasonBusy, "%s: a checkpoint is being taken: wait for it to finish", resource.Object{Kind: "machine", Name: name})
+			return resource.Errorf(resource.ReasonBusy, "%s: a checkpoint is being taken: wait for it to finish",
+				resource.Object{Kind: "machine", Name: name})
 		case m.GetAssignment().GetMove() == nil:
 			if err := checkPlaceable(s.Env.Ledgers.Of(st), m); err != nil {
 				return err // otherwise the machine would stop and stay stopped
 			}
 			workload.RequestRestart(m.Assignment, s.Env.Now())
 		case !m.GetAssignment().GetMove().GetRestart():
-			return resource.Errorf(resource.ReasonBusy, "%s is leaving its server and will restart on another one", resource.Object{Kind: "machine", Name: name})
+			return resource.Errorf(resource.ReasonBusy, "%s is leaving its server and will restart on another one",
+				resource.Object{Kind: "machine", Name: name})
 		}
 		m.Run.ForceStop = m.GetRun().GetForceStop() || req.GetForce()
 		return nil
@@ -120,11 +126,13 @@ func (s Service) CopyMachine(ctx context.Context, req *argonv1.CopyMachineReques
 	}
 	ports := record.Hint("no ports are published for it", resource.Remedy(resource.ActionPublishPort, "machine", name))
 	notes := []string{
-		fmt.Sprintf("its disks have the same contents as those of %s, including the hostname, machine ID, SSH host keys and static addresses", source),
+		fmt.Sprintf("its disks have the same contents as those of %s, including the hostname, machine ID, SSH host keys and static addresses",
+			source),
 		ports.GetText(),
 	}
 	if req.GetLinked() {
-		notes = append(notes, fmt.Sprintf("its disks depend on snapshot %s of the disks of %s, which is kept for as long as they do", snapshot, source))
+		notes = append(notes, fmt.Sprintf("its disks depend on snapshot %s of the disks of %s, which is kept for as long as they do",
+			snapshot, source))
 	}
 	return &argonv1.CopyMachineResponse{Machine: apiview.Machine(st, made), Notes: notes, Hints: resource.Actionable(ports)}, nil
 }

@@ -10,7 +10,9 @@ import (
 )
 
 // WatchMachine streams a machine, as the API presents it, each time the machine changes.
-func (s Service) WatchMachine(ctx context.Context, req *argonv1.WatchMachineRequest, stream resource.Sender[argonv1.WatchMachineResponse]) error {
+func (s Service) WatchMachine(
+	ctx context.Context, req *argonv1.WatchMachineRequest, stream resource.Sender[argonv1.WatchMachineResponse],
+) error {
 	return resource.Watch(ctx, s.Env, func(st *catalog.State) (*argonv1.MachineView, error) {
 		m, ok := resource.ByName(&st.Machines, req.GetName())
 		if !ok {

@@ -41,13 +41,16 @@ func checkUplink(st *catalog.State, is resource.Object, lan *argonv1.Bridged) er
 	}
 	switch {
 	case bridges+nics == 0:
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: no server has a bridge named %.20q; %s", is, lan.GetBridge(), describeBridges(st))
+		return resource.Errorf(resource.ReasonUnsuitable, "%s: no server has a bridge named %.20q; %s",
+			is, lan.GetBridge(), describeBridges(st))
 	case lan.GetVlan() != 0 && vlans == 0:
 		return resource.Errorf(resource.ReasonUnsuitable, "%s: no server supports VLANs: their kernels lack the module 8021q", is)
 	case lan.GetNic() && nics == 0:
 		return resource.Invalidf("%s: %s is already a bridge: do not request that a bridge be created for it", is, lan.GetBridge())
 	case lan.GetVlan() == 0 && !lan.GetNic() && bridges == 0:
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: %s is a NIC, not a bridge: request that each server create a bridge for the NIC and move the NIC's addresses to it", is, lan.GetBridge())
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s: %s is a NIC, not a bridge: request that each server create a bridge for the NIC and move the NIC's addresses to it",
+			is, lan.GetBridge())
 	}
 	return nil
 }
@@ -142,17 +145,20 @@ func isHostAddress(text string) bool {
 // kind of resource, such as a floating IP.
 func checkFreeInBridged(st *catalog.State, n *catalogv1.Network, is resource.Object, a netip.Addr) error {
 	if r := record.Range(n); r.Contains(a) {
-		return resource.Errorf(resource.ReasonInUse, "%s: network %s assigns the range %s to machines: choose another address", is, n.GetMeta().GetName(), r)
+		return resource.Errorf(resource.ReasonInUse,
+			"%s: network %s assigns the range %s to machines: choose another address", is, n.GetMeta().GetName(), r)
 	}
 	for _, m := range addressUsers(st, n, a) {
-		return resource.Errorf(resource.ReasonInUse, "%s: %s has %s already: choose another address", is, resource.Describe(st, record.Noun(m), m), a)
+		return resource.Errorf(resource.ReasonInUse, "%s: %s has %s already: choose another address",
+			is, resource.Describe(st, record.Noun(m), m), a)
 	}
 	if owner := otherApp(st, "", st.AppsWithAddress(n.GetMeta().GetId(), a.String())); owner != "" {
 		return resource.Errorf(resource.ReasonInUse, "%s: %s has %s already: choose another address", is, owner, a)
 	}
 	lan := n.GetSpec().GetBridged()
 	if a.String() == lan.GetGateway() {
-		return resource.Errorf(resource.ReasonInUse, "%s: the gateway of network %s has %s already: choose another address", is, n.GetMeta().GetName(), a)
+		return resource.Errorf(resource.ReasonInUse,
+			"%s: the gateway of network %s has %s already: choose another address", is, n.GetMeta().GetName(), a)
 	}
 	return nil
 }
@@ -264,5 +270,6 @@ func CheckPortsRoutable(st *catalog.State, m *argonv1.Machine) error {
 	if n.GetSpec().GetBridged() == nil {
 		return nil
 	}
-	return resource.Invalidf("%s: cannot publish ports: it is directly reachable at its own address in network %s", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, n.GetMeta().GetName())
+	return resource.Invalidf("%s: cannot publish ports: it is directly reachable at its own address in network %s",
+		resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, n.GetMeta().GetName())
 }

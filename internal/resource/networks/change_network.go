@@ -39,9 +39,11 @@ func checkChanged(st *catalog.State, old, n *catalogv1.Network) error {
 		a := firstAddress(m)
 		switch {
 		case a.IsValid() && a.String() == lan.GetGateway():
-			return resource.Errorf(resource.ReasonInUse, "%s: machine %s has %s, so that address cannot be the gateway", is, m.GetMachine(), a)
+			return resource.Errorf(resource.ReasonInUse, "%s: machine %s has %s, so that address cannot be the gateway",
+				is, m.GetMachine(), a)
 		case had.Contains(a) && !has.Contains(a):
-			return resource.Errorf(resource.ReasonInUse, "%s: machine %s has address %s, which is outside range %s", is, m.GetMachine(), a, has).
+			return resource.Errorf(resource.ReasonInUse, "%s: machine %s has address %s, which is outside range %s",
+				is, m.GetMachine(), a, has).
 				Suggest(resource.RemedyWith(resource.ActionChangeAddress, "machine", m.GetMachine(), old.GetMeta().GetName()))
 		}
 	}
@@ -59,10 +61,13 @@ func checkChanged(st *catalog.State, old, n *catalogv1.Network) error {
 		for _, text := range a.GetSpec().GetIps() {
 			ip, _ := netip.ParseAddr(text) // validated before it was stored
 			if text == lan.GetGateway() {
-				return resource.Errorf(resource.ReasonInUse, "%s: %s has address %s, so that address cannot be the gateway", is, floatingIP, ip)
+				return resource.Errorf(resource.ReasonInUse,
+					"%s: %s has address %s, so that address cannot be the gateway", is, floatingIP, ip)
 			}
 			if lan.GetBgpPeer() == nil && checkOnLink(st, floatingIP, ip) != nil {
-				return resource.Errorf(resource.ReasonInUse, "%s: %s (%s) is reachable only through a BGP peer: remove it first, and then remove the peer", is, floatingIP, ip)
+				return resource.Errorf(resource.ReasonInUse,
+					"%s: %s (%s) is reachable only through a BGP peer: remove it first, and then remove the peer",
+					is, floatingIP, ip)
 			}
 		}
 	}

@@ -166,7 +166,8 @@ func unreachable(st *catalog.State, a *catalogv1.FloatingIP, m *argonv1.Machine)
 		n := st.Networks.Get(i.GetNetworkId())
 		switch {
 		case n == nil:
-			return fmt.Sprintf("machine %s has no known address to which %s could be forwarded: it must be in a network whose addresses Argon manages", m.GetMeta().GetName(), ip)
+			return fmt.Sprintf("machine %s has no known address to which %s could be forwarded: it must be in a network whose addresses Argon manages",
+				m.GetMeta().GetName(), ip)
 		case n.GetSpec().GetOverlay().GetIsolated():
 			return fmt.Sprintf("machine %s is in network %s, which is isolated", m.GetMeta().GetName(), n.GetMeta().GetName())
 		}
@@ -179,7 +180,9 @@ func unreachable(st *catalog.State, a *catalogv1.FloatingIP, m *argonv1.Machine)
 func CheckFloatingIPsRoutable(st *catalog.State, m *argonv1.Machine) error {
 	for a := range st.FloatingIPsOf(m.GetMeta().GetId()) {
 		if why := unreachable(st, a, m); why != "" {
-			return resource.Errorf(resource.ReasonInUse, "%s is the target of floating IP %s, which must be reassigned or removed first", resource.Object{Kind: record.Noun(m), Name: m.GetMeta().GetName()}, a.GetMeta().GetName()).
+			return resource.Errorf(resource.ReasonInUse,
+				"%s is the target of floating IP %s, which must be reassigned or removed first",
+				resource.Object{Kind: record.Noun(m), Name: m.GetMeta().GetName()}, a.GetMeta().GetName()).
 				Suggest(resource.Remedy(resource.ActionUpdate, "floating-ip", a.GetMeta().GetName()))
 		}
 	}
@@ -206,7 +209,8 @@ func showFloatingIP(st *catalog.State, _ authz.Rights, a *catalogv1.FloatingIP, 
 	case on == "" || !record.HasGuest(m):
 		v.Problem = fmt.Sprintf("%s %s is not running", record.Noun(m), m.GetMeta().GetName())
 	case slices.Contains(v.UnavailableServers, server):
-		v.Problem = fmt.Sprintf("server %s, which %s %s runs on, has no bridge %s", server, record.Noun(m), m.GetMeta().GetName(), n.GetSpec().GetBridged().GetBridge())
+		v.Problem = fmt.Sprintf("server %s, which %s %s runs on, has no bridge %s",
+			server, record.Noun(m), m.GetMeta().GetName(), n.GetSpec().GetBridged().GetBridge())
 	default:
 		v.Problem = unreachable(st, a, m)
 	}
@@ -258,7 +262,8 @@ func checkReleasable(st *catalog.State, a *catalogv1.FloatingIP) error {
 		return nil
 	}
 	server := resource.ServerName(st, id)
-	return resource.Errorf(resource.ReasonServerDown, "%s: server %s is lost, and may still answer for the address for as long as it may be running %s %s",
+	return resource.Errorf(resource.ReasonServerDown,
+		"%s: server %s is lost, and may still answer for the address for as long as it may be running %s %s",
 		resource.Object{Kind: "floating-ip", Name: a.GetMeta().GetName()}, server, record.Noun(m), m.GetMeta().GetName()).
 		Suggest(resource.Remedy(resource.ActionConfirmOff, "server", server))
 }
@@ -282,8 +287,10 @@ func CheckNoFloatingIPs(is resource.Object, addresses []*catalogv1.FloatingIP) e
 	}
 	slices.Sort(names)
 	if is.Kind == "machine" {
-		return resource.Errorf(resource.ReasonInUse, "%s is the target of floating IP %s, which must be reassigned or removed first", is, strings.Join(names, ", ")).
+		return resource.Errorf(resource.ReasonInUse,
+			"%s is the target of floating IP %s, which must be reassigned or removed first", is, strings.Join(names, ", ")).
 			Suggest(resource.Remedy(resource.ActionUpdate, "floating-ip", ""))
 	}
-	return resource.Errorf(resource.ReasonInUse, "%s is used by floating IP %s: remove the floating IP first", is, strings.Join(names, ", "))
+	return resource.Errorf(resource.ReasonInUse, "%s is used by floating IP %s: remove the floating IP first",
+		is, strings.Join(names, ", "))
 }

@@ -111,7 +111,9 @@ func otherApp(st *catalog.State, workload string, list iter.Seq[*argonv1.App]) s
 func ClearDuplicateMACs(st *catalog.State, list []*argonv1.NetworkInterface) (warnings []string) {
 	for _, n := range list {
 		for user := range st.MachinesWithMAC(n.GetMac()) {
-			warnings = append(warnings, fmt.Sprintf("%s has MAC address %s: the NIC gets a new one", resource.Describe(st, "machine", user), n.GetMac()))
+			warnings = append(warnings,
+				fmt.Sprintf("%s has MAC address %s: the NIC gets a new one",
+					resource.Describe(st, "machine", user), n.GetMac()))
 			n.Mac = ""
 			break
 		}
@@ -198,7 +200,8 @@ func addresses(st *catalog.State, m *argonv1.Machine, n *catalogv1.Network, aske
 		for _, p := range record.Subnets(n) {
 			subnets = append(subnets, p.String())
 		}
-		return nil, resource.Invalidf("%s: address %s is not in network %s, or is a second address in the same subnet (want one in %s)", is, rest[0], of, strings.Join(subnets, " and one in "))
+		return nil, resource.Invalidf("%s: address %s is not in network %s, or is a second address in the same subnet (want one in %s)",
+			is, rest[0], of, strings.Join(subnets, " and one in "))
 	}
 	return list, nil
 }
@@ -265,5 +268,6 @@ func CheckTemplateNICs(st *catalog.State, app *argonv1.App) error {
 }
 
 func errMACInUse(st *catalog.State, machine string, user *argonv1.Machine, nic *argonv1.NetworkInterface) error {
-	return resource.Errorf(resource.ReasonInUse, "%s: %s has MAC address %s: choose another address", resource.Object{Kind: "machine", Name: machine}, resource.Describe(st, "machine", user), nic.GetMac())
+	return resource.Errorf(resource.ReasonInUse, "%s: %s has MAC address %s: choose another address",
+		resource.Object{Kind: "machine", Name: machine}, resource.Describe(st, "machine", user), nic.GetMac())
 }

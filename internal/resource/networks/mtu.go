@@ -20,7 +20,9 @@ func checkMTU(st *catalog.State, n *catalogv1.Network) error {
 	for _, s := range resource.SortedRecords(&st.Servers) {
 		address, _ := netip.ParseAddr(s.GetAddress())
 		if link, overhead := int(s.GetLinkMtu()), layout.TunnelOverhead(o, address); link != 0 && !s.GetWitness() && mtu+overhead > link {
-			return resource.Errorf(resource.ReasonUnsuitable, "network %s: MTU %d is too large: the link of server %s has MTU %d, and the tunnel adds %d bytes", name, mtu, s.GetMeta().GetName(), link, overhead)
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"network %s: MTU %d is too large: the link of server %s has MTU %d, and the tunnel adds %d bytes",
+				name, mtu, s.GetMeta().GetName(), link, overhead)
 		}
 	}
 	return nil

@@ -152,7 +152,8 @@ func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err er
 			return nil, resource.Invalidf("network %s: %w", network, err)
 		}
 		if i := slices.IndexFunc(list, func(o netip.Prefix) bool { return o.Addr().Is4() == p.Addr().Is4() }); i >= 0 {
-			return nil, resource.Invalidf("network %s: %s and %s have the same address family: specify one IPv4 subnet, one IPv6 subnet, or one of each", network, list[i], p)
+			return nil, resource.Invalidf("network %s: %s and %s have the same address family: specify one IPv4 subnet, one IPv6 subnet, or one of each",
+				network, list[i], p)
 		}
 		list = append(list, p)
 	}
@@ -205,7 +206,8 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 	}
 	for s := range st.Servers.Values() {
 		for _, a := range record.HostAddresses(s) {
-			taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, resource.Object{Kind: "server", Name: s.GetMeta().GetName()}.String())
+			taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())),
+				append(whose, resource.Object{Kind: "server", Name: s.GetMeta().GetName()}.String())
 		}
 	}
 	for follows := range st.FloatingIPs.Values() {
@@ -274,7 +276,9 @@ func members(st *catalog.State, n *catalogv1.Network) []*argonv1.NetworkMember {
 			if i.GetNetworkId() != n.GetMeta().GetId() {
 				continue
 			}
-			member := &argonv1.NetworkMember{Machine: m.GetMeta().GetName(), Mac: i.GetMac(), Addresses: i.GetAddresses(), Aliases: i.GetAliases()}
+			member := &argonv1.NetworkMember{
+				Machine: m.GetMeta().GetName(), Mac: i.GetMac(), Addresses: i.GetAddresses(), Aliases: i.GetAliases(),
+			}
 			if !st.Owns(m) {
 				member.Machine = hiddenName
 			} else if on := m.GetAssignment().GetServerId(); on != "" {
@@ -330,9 +334,11 @@ func checkNoMembers(st *catalog.State, n *catalogv1.Network) error {
 	const attached = "%s: %s still attached and must be detached or removed first"
 	switch {
 	case len(machines) > 0:
-		return resource.Errorf(resource.ReasonInUse, attached, is, subject("machine", machines)).Suggest(resource.RemedyWith(resource.ActionLeaveNetwork, "machine", machines[0], is.Name))
+		return resource.Errorf(resource.ReasonInUse, attached, is, subject("machine", machines)).
+			Suggest(resource.RemedyWith(resource.ActionLeaveNetwork, "machine", machines[0], is.Name))
 	case len(apps) > 0:
-		return resource.Errorf(resource.ReasonInUse, attached, is, subject("app", apps)).Suggest(resource.Remedy(resource.ActionShow, "app", apps[0]))
+		return resource.Errorf(resource.ReasonInUse, attached, is, subject("app", apps)).
+			Suggest(resource.Remedy(resource.ActionShow, "app", apps[0]))
 	case len(shares) > 0:
 		return resource.Errorf(resource.ReasonInUse, "%s: %s still attached and must be removed first", is, subject("share", shares))
 	}

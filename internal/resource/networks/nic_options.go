@@ -138,7 +138,8 @@ func checkAllowedAddresses(st *catalog.State, n *catalogv1.Network, nic *argonv1
 				return fmt.Errorf("allowed IP %s belongs to %s", allowed.Addr(), owner)
 			}
 			// The gateway of a bridged network may be the virtual IP of two router guests.
-			if err := checkAddress(st, n, subnet, allowed.Addr()); err != nil && allowed.Addr().String() != n.GetSpec().GetBridged().GetGateway() {
+			err := checkAddress(st, n, subnet, allowed.Addr())
+			if err != nil && allowed.Addr().String() != n.GetSpec().GetBridged().GetGateway() {
 				return fmt.Errorf("allowed IP: %w", err)
 			}
 		}

@@ -39,10 +39,12 @@ func poolBits(st *catalog.State) int {
 func checkTenantNetwork(st *catalog.State, n *catalogv1.Network) error {
 	is := networkObject(n)
 	if len(n.GetSpec().GetOverlay().GetSubnets()) > 0 {
-		return resource.Errorf(resource.ReasonNotAllowed, "%s: only a cluster admin may choose a subnet: omit the subnet to get a free one", is)
+		return resource.Errorf(resource.ReasonNotAllowed,
+			"%s: only a cluster admin may choose a subnet: omit the subnet to get a free one", is)
 	}
 	if len(slices.Collect(st.Networks.InProject())) >= maxTenantNetworks {
-		return resource.Errorf(resource.ReasonTooMany, "%s: the project has %d networks, and only a cluster admin may create more", is, maxTenantNetworks)
+		return resource.Errorf(resource.ReasonTooMany,
+			"%s: the project has %d networks, and only a cluster admin may create more", is, maxTenantNetworks)
 	}
 	return nil
 }
@@ -53,7 +55,9 @@ func checkTenantFloatingIP(st *catalog.State, a *catalogv1.FloatingIP) error {
 	n := st.Networks.Get(a.GetSpec().GetNetworkId())
 	for _, ip := range a.GetSpec().GetIps() {
 		if !slices.ContainsFunc(record.Subnets(n), func(p netip.Prefix) bool { return p.Contains(netip.MustParseAddr(ip)) }) {
-			return resource.Errorf(resource.ReasonNotAllowed, "floating-ip %s: only a cluster admin may use %s, which is not in a subnet of network %s", a.GetMeta().GetName(), ip, n.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonNotAllowed,
+				"floating-ip %s: only a cluster admin may use %s, which is not in a subnet of network %s",
+				a.GetMeta().GetName(), ip, n.GetMeta().GetName())
 		}
 	}
 	return nil
@@ -63,7 +67,8 @@ func checkTenantFloatingIP(st *catalog.State, a *catalogv1.FloatingIP) error {
 func checkNotShared(st *catalog.State, n *catalogv1.Network) error {
 	for p := range st.Projects.Values() {
 		if slices.Contains(p.GetSpec().GetNetworkIds(), n.GetMeta().GetId()) {
-			return resource.Errorf(resource.ReasonInUse, "%s is shared with other projects: remove it from them first", resource.Object{Kind: "network", Name: n.GetMeta().GetName()}).
+			return resource.Errorf(resource.ReasonInUse, "%s is shared with other projects: remove it from them first",
+				resource.Object{Kind: "network", Name: n.GetMeta().GetName()}).
 				Suggest(resource.Remedy(resource.ActionList, catalog.KindProject, ""))
 		}
 	}

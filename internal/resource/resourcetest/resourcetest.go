@@ -104,7 +104,9 @@ func Demote(st *catalog.State, ids ...string) {
 func NewState(alive ...string) *catalog.State {
 	st := catalog.NewState()
 	for _, id := range []string{"a", "b", "c"} {
-		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles(), VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER})
+		st.Servers.Put(id, &argonv1.Server{
+			Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles(), VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER,
+		})
 	}
 	for _, id := range alive {
 		st.Leases.Put(id, &argonv1.Lease{})

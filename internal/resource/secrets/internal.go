@@ -18,7 +18,9 @@ import (
 // They are ordinary secrets in a project that no caller can select, so key rotation covers them.
 
 // PutInternal adds the creation or replacement of an internal secret to a transaction.
-func PutInternal(ctx context.Context, keys *secret.Keys, st *catalog.State, txn *catalog.Txn, name string, value []byte, now time.Time) error {
+func PutInternal(
+	ctx context.Context, keys *secret.Keys, st *catalog.State, txn *catalog.Txn, name string, value []byte, now time.Time,
+) error {
 	st = st.In(record.InternalProject)
 	old := catalog.Named(&st.Secrets, name)
 	next := cmp.Or(proto.CloneOf(old), &argonv1.Secret{Meta: st.NewMeta(name)})

@@ -39,7 +39,8 @@ func (s Service) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 		return nil, err
 	}
 	if len(value) == 0 && !req.GetAllowEmpty() || len(value) > MaxSecret {
-		return nil, resource.Invalidf("%s: invalid size of %d bytes (want 1 byte to %s)", resource.Object{Kind: "secret", Name: name}, len(value), humanize.IBytes(MaxSecret))
+		return nil, resource.Invalidf("%s: invalid size of %d bytes (want 1 byte to %s)",
+			resource.Object{Kind: "secret", Name: name}, len(value), humanize.IBytes(MaxSecret))
 	}
 	same, updated := false, map[string]uint32{}
 	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -48,7 +49,8 @@ func (s Service) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 		same = false
 		clear(updated)
 		if r := old.GetRegistry(); r != nil {
-			return resource.Errorf(resource.ReasonInUse, "%s is the login for registry %s: log in again to change it", resource.Object{Kind: "secret", Name: name}, r.GetHost())
+			return resource.Errorf(resource.ReasonInUse, "%s is the login for registry %s: log in again to change it",
+				resource.Object{Kind: "secret", Name: name}, r.GetHost())
 		}
 		if known {
 			if err := cmp.Or(resource.CheckRevision("secret", old.GetMeta(), req), checkNotStoreKey(st, name)); err != nil {
@@ -100,14 +102,17 @@ func (s Service) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (
 // checkNotStoreKey returns an error if a secret holds the key of a Ceph store.
 func checkNotStoreKey(st *catalog.State, name string) error {
 	if store := cephrecord.StoreWithKey(st, name); store != nil {
-		return resource.Errorf(resource.ReasonInUse, "%s is the key of store %s: change or remove the store instead", resource.Object{Kind: "secret", Name: name}, store.GetMeta().GetName())
+		return resource.Errorf(resource.ReasonInUse, "%s is the key of store %s: change or remove the store instead",
+			resource.Object{Kind: "secret", Name: name}, store.GetMeta().GetName())
 	}
 	return nil
 }
 
 func noSecretKey(name string, err error) error {
 	if errors.Is(err, secret.ErrNoKey) {
-		return resource.Errorf(resource.ReasonUnavailable, "encrypt %s: %w; try again, unless the servers that had the key are permanently lost", resource.Object{Kind: "secret", Name: name}, err).
+		return resource.Errorf(resource.ReasonUnavailable,
+			"encrypt %s: %w; try again, unless the servers that had the key are permanently lost",
+			resource.Object{Kind: "secret", Name: name}, err).
 			Suggest(resource.Remedy(resource.ActionReadHelp, "secret", ""))
 	}
 	return err
@@ -216,10 +221,13 @@ func (s Service) RemoveSecret(ctx context.Context, req *argonv1.RemoveSecretRequ
 		}
 		apps, machines := secretUsers(st, name)
 		if len(apps) > 0 {
-			return resource.Errorf(resource.ReasonInUse, "%s: used by app %s: remove the secret from the app first", resource.Object{Kind: "secret", Name: name}, strings.Join(apps, ", "))
+			return resource.Errorf(resource.ReasonInUse, "%s: used by app %s: remove the secret from the app first",
+				resource.Object{Kind: "secret", Name: name}, strings.Join(apps, ", "))
 		}
 		if len(machines) > 0 {
-			return resource.Errorf(resource.ReasonInUse, "%s: used by machine %s: remove the secret from the machine first", resource.Object{Kind: "secret", Name: name}, strings.Join(machines, ", "))
+			return resource.Errorf(resource.ReasonInUse,
+				"%s: used by machine %s: remove the secret from the machine first",
+				resource.Object{Kind: "secret", Name: name}, strings.Join(machines, ", "))
 		}
 		txn.Delete(old)
 		return nil
@@ -255,7 +263,8 @@ func (s Service) FetchSecretValue(ctx context.Context, req *argonv1.FetchSecretV
 	}
 	name := req.GetName()
 	if !usesSecret(st, req) {
-		return nil, resource.Errorf(resource.ReasonNotAllowed, "machine %.40q does not use version %d of secret %.130q", req.GetMachineId(), req.GetVersion(), name)
+		return nil, resource.Errorf(resource.ReasonNotAllowed, "machine %.40q does not use version %d of secret %.130q",
+			req.GetMachineId(), req.GetVersion(), name)
 	}
 	st = st.InProjectOf(st.Machines.Get(req.GetMachineId()))
 	if err := checkNotStoreKey(st, name); err != nil {

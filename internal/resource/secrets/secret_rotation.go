@@ -14,7 +14,9 @@ import (
 
 // RotateSecretKey starts a rotation of the secret encryption key, which the leader carries out, and
 // streams its progress.
-func (s Service) RotateSecretKey(ctx context.Context, req *argonv1.RotateSecretKeyRequest, stream resource.Sender[argonv1.RotateSecretKeyResponse]) error {
+func (s Service) RotateSecretKey(
+	ctx context.Context, req *argonv1.RotateSecretKeyRequest, stream resource.Sender[argonv1.RotateSecretKeyResponse],
+) error {
 	from, err := beginRotation(ctx, s.Env, req.GetFrom())
 	if err != nil {
 		return err
@@ -73,6 +75,7 @@ func beginRotation(ctx context.Context, env *resource.Env, was string) (from str
 	if c.GetNextSecretKeyId() != made {
 		return from, env.Secrets.Delete(made)
 	}
-	env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", "", c.GetName(), "secret-key-changed", "secret encryption key rotation started")
+	env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "cluster", "", c.GetName(), "secret-key-changed",
+		"secret encryption key rotation started")
 	return from, nil
 }

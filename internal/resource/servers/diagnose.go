@@ -77,7 +77,10 @@ func (s Host) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest, stream
 	return nil
 }
 
-func (s Host) diagnoseRemote(ctx context.Context, remote *argonv1.Server, m *argonv1.DiagnoseRequest, stream resource.Sender[argonv1.DiagnoseResponse]) error {
+func (s Host) diagnoseRemote(
+	ctx context.Context, remote *argonv1.Server, m *argonv1.DiagnoseRequest,
+	stream resource.Sender[argonv1.DiagnoseResponse],
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	env, err := resource.MemberEnv(s.Local)

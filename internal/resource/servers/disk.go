@@ -38,7 +38,9 @@ func (s Service) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) (*arg
 			d.Leaving = req.GetLeaving()
 		}
 		if stuck := stranded(st, server, d); len(stuck) > 0 {
-			return resource.Errorf(resource.ReasonWouldLoseData, "%s: disk %s holds %s, and no other disk has enough free space: add a disk first", resource.Object{Kind: "server", Name: req.GetName()}, req.GetDisk(), describe.Names("volume", stuck))
+			return resource.Errorf(resource.ReasonWouldLoseData,
+				"%s: disk %s holds %s, and no other disk has enough free space: add a disk first",
+				resource.Object{Kind: "server", Name: req.GetName()}, req.GetDisk(), describe.Names("volume", stuck))
 		}
 		return checkClass(req.GetClass())
 	})
@@ -61,5 +63,6 @@ func (s Service) setOSD(ctx context.Context, req *argonv1.SetDiskRequest) (*argo
 func stranded(st *catalog.State, next *argonv1.Server, d *argonv1.Disk) []string {
 	id, after := next.GetMeta().GetId(), st.Clone()
 	after.Servers.Put(id, next)
-	return resource.MapViews(after, placement.Stranded(after, id, record.DiskName(d)), func(_ *catalog.State, v *argonv1.Volume) string { return record.QualifiedName(v) })
+	return resource.MapViews(after, placement.Stranded(after, id, record.DiskName(d)),
+		func(_ *catalog.State, v *argonv1.Volume) string { return record.QualifiedName(v) })
 }

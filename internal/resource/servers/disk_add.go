@@ -63,7 +63,8 @@ func addDisk(ctx context.Context, env *resource.Env, remote *argonv1.Server, m *
 	}
 	lines, err := previewAdoption(env, st, serverID, disk)
 	if err != nil {
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s: %s: %w", resource.Object{Kind: "server", Name: m.GetServer()}, m.GetPath(), err)
+		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s: %s: %w",
+			resource.Object{Kind: "server", Name: m.GetServer()}, m.GetPath(), err)
 	}
 	if m.GetDryRun() {
 		disk.Adoptions, disk.Hints = resource.Texts(lines), resource.Actionable(lines...)
@@ -74,14 +75,17 @@ func addDisk(ctx context.Context, env *resource.Env, remote *argonv1.Server, m *
 		return nil, err
 	}
 	if lines, err = adoptReplicas(ctx, env, serverID, disk); err != nil {
-		return nil, fmt.Errorf("disk %s is attached, but not all of its replicas are adopted (reassigned to this server); repeat the command: %w", disk.GetDisk(), err)
+		return nil, fmt.Errorf("disk %s is attached, but not all of its replicas are adopted (reassigned to this server); repeat the command: %w",
+			disk.GetDisk(), err)
 	}
 	disk.Adoptions, disk.Hints = resource.Texts(lines), resource.Actionable(lines...)
 	return disk, nil
 }
 
 // attachDisk inspects a disk and, unless the request is a dry run, attaches it.
-func attachDisk(ctx context.Context, env *resource.Env, remote *argonv1.Server, m *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
+func attachDisk(
+	ctx context.Context, env *resource.Env, remote *argonv1.Server, m *argonv1.AddDiskRequest,
+) (*argonv1.AddDiskResponse, error) {
 	if remote != nil {
 		servers, err := env.Peers.Servers(remote.GetMeta().GetId())
 		if err != nil {
@@ -114,7 +118,9 @@ func attachDisk(ctx context.Context, env *resource.Env, remote *argonv1.Server, 
 
 // previewAdoption describes which of a disk's existing replicas would be adopted, that is, recorded
 // in their volumes. It returns an error if the disk must not be attached.
-func previewAdoption(env *resource.Env, st *catalog.State, serverID string, disk *argonv1.AddDiskResponse) (lines []*argonv1.Hint, err error) {
+func previewAdoption(
+	env *resource.Env, st *catalog.State, serverID string, disk *argonv1.AddDiskResponse,
+) (lines []*argonv1.Hint, err error) {
 	a := adoption{st: st, serverID: serverID, disk: disk.GetDisk(), parts: env}
 	if err := a.checkOwner(disk); err != nil {
 		return nil, err
@@ -135,7 +141,9 @@ func previewAdoption(env *resource.Env, st *catalog.State, serverID string, disk
 
 // adoptReplicas adds each replica that was found on an attached disk to its volume's catalog
 // record. It uses a separate transaction for each replica.
-func adoptReplicas(ctx context.Context, env *resource.Env, serverID string, disk *argonv1.AddDiskResponse) (lines []*argonv1.Hint, err error) {
+func adoptReplicas(
+	ctx context.Context, env *resource.Env, serverID string, disk *argonv1.AddDiskResponse,
+) (lines []*argonv1.Hint, err error) {
 	for _, found := range disk.GetReplicas() {
 		var line *argonv1.Hint
 		var changed []catalog.Record
@@ -151,7 +159,9 @@ func adoptReplicas(ctx context.Context, env *resource.Env, serverID string, disk
 		}
 		if lines = append(lines, line); len(changed) > 0 {
 			meta := env.View.State().Volumes.Get(found.GetVolumeId()).GetMeta()
-			env.RecordEvent(resource.WithProject(ctx, record.ProjectName(meta.GetProject())), argonv1.Severity_SEVERITY_INFO, "volume", found.GetVolumeId(), meta.GetName(), "replica-adopted", line.GetText())
+			env.RecordEvent(resource.WithProject(ctx, record.ProjectName(meta.GetProject())),
+				argonv1.Severity_SEVERITY_INFO, "volume", found.GetVolumeId(), meta.GetName(), "replica-adopted",
+				line.GetText())
 		}
 	}
 	return lines, nil
@@ -178,12 +188,14 @@ func (a adoption) checkOwner(disk *argonv1.AddDiskResponse) error {
 		return nil
 	}
 	if a.confined() && len(disk.GetReplicas()) > 0 && !disk.GetAttached() {
-		return fmt.Errorf("the disk holds another server's replicas, and server %s never votes and is not trusted to adopt them: add the disk to a server that may vote", resource.ServerName(a.st, a.serverID))
+		return fmt.Errorf("the disk holds another server's replicas, and server %s never votes and is not trusted to adopt them: add the disk to a server that may vote",
+			resource.ServerName(a.st, a.serverID))
 	}
 	owner := a.st.Servers.Get(label.GetServerId())
 	for _, d := range owner.GetDisks() {
 		if d.GetId() == label.GetId() && record.DiskHealthy(d) && placement.Alive(a.st, label.GetServerId()) {
-			return fmt.Errorf("server %s still uses it as disk %s: disconnect it there, or stop that server", owner.GetMeta().GetName(), d.GetName())
+			return fmt.Errorf("server %s still uses it as disk %s: disconnect it there, or stop that server",
+				owner.GetMeta().GetName(), d.GetName())
 		}
 	}
 	return nil
@@ -194,7 +206,8 @@ func (a adoption) checkOwner(disk *argonv1.AddDiskResponse) error {
 func (a adoption) plan(found *argonv1.FoundReplica) (line *argonv1.Hint, changed []catalog.Record, err error) {
 	old := a.st.Volumes.Get(found.GetVolumeId())
 	if old == nil || old.GetRemoving() || !driver.Of(old).DataDisks {
-		return record.Hintf("volume ID %.40q is not in the catalog: its replica is left untouched on the disk", found.GetVolumeId()), nil, nil
+		return record.Hintf("volume ID %.40q is not in the catalog: its replica is left untouched on the disk",
+			found.GetVolumeId()), nil, nil
 	}
 	v, name := proto.CloneOf(old), old.GetMeta().GetName()
 	outcome, err := mirror.Adopt(v, mirror.Candidate{
@@ -239,7 +252,8 @@ func describeAdoption(outcome mirror.Adoption, volume, server string) *argonv1.H
 	case mirror.AdoptedOutOfSync:
 		return record.Hint("is adopted as out of sync; it is resynced, or removed if the volume has enough replicas")
 	case mirror.NeedsPromotion:
-		return record.Hint("is newer than the catalog; the volume is not served until a replica is chosen", resource.RemedyWith(resource.ActionChooseReplica, "volume", volume, server))
+		return record.Hint("is newer than the catalog; the volume is not served until a replica is chosen",
+			resource.RemedyWith(resource.ActionChooseReplica, "volume", volume, server))
 	case mirror.Diverged:
 		return record.Hint("is newer than the catalog, but the volume has other in-sync replicas; it is left untouched on the disk")
 	}

@@ -33,14 +33,19 @@ func (s Service) DrainServer(ctx context.Context, req *argonv1.DrainServerReques
 	if parallel > maxParallel {
 		return nil, resource.Invalidf("server %s: cannot move %d machines in parallel: at most %d", req.GetName(), parallel, maxParallel)
 	}
-	view, err := s.changeServer(ctx, req, "server-drained", "is drained: its workloads are moved off and nothing new is placed on it", func(st *catalog.State, server *argonv1.Server) error {
-		drain := &argonv1.Drain{Since: server.GetDrain().GetSince(), Evacuate: req.GetEvacuate(), Parallel: parallel, AllowDowntime: req.GetAllowDowntime()}
-		if drain.Since == nil {
-			drain.Since = timestamppb.New(s.Env.Now())
-		}
-		server.Drain = drain
-		return cmp.Or(mayDrain(st, server), refuseDowntime(st, server))
-	})
+	view, err := s.changeServer(ctx, req, "server-drained",
+		"is drained: its workloads are moved off and nothing new is placed on it",
+		func(st *catalog.State, server *argonv1.Server) error {
+			drain := &argonv1.Drain{
+				Since: server.GetDrain().GetSince(), Evacuate: req.GetEvacuate(), Parallel: parallel,
+				AllowDowntime: req.GetAllowDowntime(),
+			}
+			if drain.Since == nil {
+				drain.Since = timestamppb.New(s.Env.Now())
+			}
+			server.Drain = drain
+			return cmp.Or(mayDrain(st, server), refuseDowntime(st, server))
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -50,10 +55,11 @@ func (s Service) DrainServer(ctx context.Context, req *argonv1.DrainServerReques
 // ActivateServer ends a drain and returns once that is recorded. Machines do not move back
 // automatically.
 func (s Service) ActivateServer(ctx context.Context, req *argonv1.ActivateServerRequest) (*argonv1.ActivateServerResponse, error) {
-	view, err := s.changeServer(ctx, req, "server-activated", "accepts workloads and replicas again", func(_ *catalog.State, server *argonv1.Server) error {
-		server.Drain = nil
-		return nil
-	})
+	view, err := s.changeServer(ctx, req, "server-activated", "accepts workloads and replicas again",
+		func(_ *catalog.State, server *argonv1.Server) error {
+			server.Drain = nil
+			return nil
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +68,10 @@ func (s Service) ActivateServer(ctx context.Context, req *argonv1.ActivateServer
 
 // changeServer updates a server's record. If the record changed and reason is not empty, it emits
 // an event.
-func (s Service) changeServer(ctx context.Context, req resource.RecordRequest, reason, message string, change func(*catalog.State, *argonv1.Server) error) (*argonv1.ServerView, error) {
+func (s Service) changeServer(
+	ctx context.Context, req resource.RecordRequest, reason, message string,
+	change func(*catalog.State, *argonv1.Server) error,
+) (*argonv1.ServerView, error) {
 	name, changed := req.GetName(), false
 	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		old, ok := resource.ByName(&st.Servers, name)
@@ -100,13 +109,16 @@ func (s Service) changeServer(ctx context.Context, req resource.RecordRequest, r
 func mayDrain(st *catalog.State, next *argonv1.Server) error {
 	id, name := next.GetMeta().GetId(), next.GetMeta().GetName()
 	if next.GetWitness() {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and has nothing to drain", resource.Object{Kind: "server", Name: name})
+		return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and has nothing to drain",
+			resource.Object{Kind: "server", Name: name})
 	}
 	others := slices.ContainsFunc(resource.SortedRecords(&st.Servers), func(o *argonv1.Server) bool {
 		return o.GetMeta().GetId() != id && record.AcceptsWorkloads(o)
 	})
 	if !others {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s is the last server that accepts machines and replicas: activate or add another first", resource.Object{Kind: "server", Name: name})
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s is the last server that accepts machines and replicas: activate or add another first",
+			resource.Object{Kind: "server", Name: name})
 	}
 	if !next.GetDrain().GetEvacuate() {
 		return nil
@@ -129,11 +141,14 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 		}
 	}
 	if len(local) > 0 {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s cannot be evacuated: %s and cannot move: remove unneeded volumes, or drain it without --evacuate",
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s cannot be evacuated: %s and cannot move: remove unneeded volumes, or drain it without --evacuate",
 			resource.Object{Kind: "server", Name: name}, isLocal(local))
 	}
 	if len(stuck) > 0 {
-		return resource.Errorf(resource.ReasonWouldLoseData, "%s has the only in-sync replica of %s, and no other server has enough free space: add a disk or a server", resource.Object{Kind: "server", Name: name}, describe.Names("volume", stuck))
+		return resource.Errorf(resource.ReasonWouldLoseData,
+			"%s has the only in-sync replica of %s, and no other server has enough free space: add a disk or a server",
+			resource.Object{Kind: "server", Name: name}, describe.Names("volume", stuck))
 	}
 	return nil
 }
@@ -162,7 +177,8 @@ func refuseDowntime(st *catalog.State, next *argonv1.Server) error {
 		lasting = append(lasting[:shown], fmt.Sprintf("%d more", more))
 		remedies = append(remedies, resource.Remedy(resource.ActionShow, "server", next.GetMeta().GetName()))
 	}
-	return resource.Errorf(resource.ReasonInUse, "%s cannot be switched off safely: %s; %s", resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, strings.Join(lasting, "; "), advice).
+	return resource.Errorf(resource.ReasonInUse, "%s cannot be switched off safely: %s; %s",
+		resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, strings.Join(lasting, "; "), advice).
 		Suggest(remedies...)
 }
 
@@ -177,7 +193,8 @@ func isLocal(volumes []string) string {
 // volume, or could take a new one.
 func replicaFits(st *catalog.State, v *argonv1.Volume) bool {
 	for _, r := range v.GetReplicas() {
-		if s := st.Servers.Get(r.GetServerId()); s != nil && s.GetDrain() == nil && !record.BeingRemoved(r) && placement.Alive(st, r.GetServerId()) {
+		s := st.Servers.Get(r.GetServerId())
+		if s != nil && s.GetDrain() == nil && !record.BeingRemoved(r) && placement.Alive(st, r.GetServerId()) {
 			return true // This replica is being resynced.
 		}
 	}

@@ -56,7 +56,9 @@ func (s Host) remoteServer(ctx context.Context, name string) (*argonv1.Server, e
 }
 
 // readRemoteLog relays another server's log.
-func (s Host) readRemoteLog(ctx context.Context, remote *argonv1.Server, m *argonv1.ReadLogRequest, send func(*argonv1.ReadLogResponse) error) error {
+func (s Host) readRemoteLog(
+	ctx context.Context, remote *argonv1.Server, m *argonv1.ReadLogRequest, send func(*argonv1.ReadLogResponse) error,
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	env, err := resource.MemberEnv(s.Local)
@@ -70,7 +72,9 @@ func (s Host) readRemoteLog(ctx context.Context, remote *argonv1.Server, m *argo
 	}
 	var gone *resource.Error
 	if errors.As(err, &gone) && (resource.IsUnavailable(gone) || !gone.Remote) {
-		return resource.Errorf(resource.ReasonUnavailable, "%s is not responding (%s): read its log on that server, in log/argon.log of its data directory", resource.Object{Kind: "server", Name: m.GetServer()}, gone.Error())
+		return resource.Errorf(resource.ReasonUnavailable,
+			"%s is not responding (%s): read its log on that server, in log/argon.log of its data directory",
+			resource.Object{Kind: "server", Name: m.GetServer()}, gone.Error())
 	}
 	return err
 }

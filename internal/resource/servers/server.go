@@ -101,16 +101,20 @@ func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 	id, name := s.GetMeta().GetId(), s.GetMeta().GetName()
 	alive := placement.Alive(st, id)
 	if st.Servers.Len() == 1 {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s is the last server in the cluster and cannot be removed", resource.Object{Kind: "server", Name: name})
+		return resource.Errorf(resource.ReasonUnsuitable, "%s is the last server in the cluster and cannot be removed",
+			resource.Object{Kind: "server", Name: name})
 	}
 	if force && alive {
-		return resource.Errorf(resource.ReasonRunning, "%s is alive: stop the server process before removing the server by force", resource.Object{Kind: "server", Name: name})
+		return resource.Errorf(resource.ReasonRunning,
+			"%s is alive: stop the server process before removing the server by force",
+			resource.Object{Kind: "server", Name: name})
 	}
 	if force {
 		return nil
 	}
 	if needed := apiview.CephDependencies(st, id); len(needed) > 0 {
-		return resource.Errorf(resource.ReasonInUse, "%s has %s, so the server cannot be removed", resource.Object{Kind: "server", Name: name}, strings.Join(needed, ", ")).
+		return resource.Errorf(resource.ReasonInUse, "%s has %s, so the server cannot be removed",
+			resource.Object{Kind: "server", Name: name}, strings.Join(needed, ", ")).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))
 	}
 	var machines, volumes, replicas, local []string
@@ -133,28 +137,42 @@ func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 	images := apiview.SoleImageCopies(st, id)
 	switch {
 	case len(local) > 0:
-		return resource.Errorf(resource.ReasonWouldLoseData, "%s: %s and cannot be moved: remove the volumes that are not needed, or stop the server process and discard its data with --force", resource.Object{Kind: "server", Name: name}, isLocal(local))
+		return resource.Errorf(resource.ReasonWouldLoseData,
+			"%s: %s and cannot be moved: remove the volumes that are not needed, or stop the server process and discard its data with --force",
+			resource.Object{Kind: "server", Name: name}, isLocal(local))
 	case len(machines) > 0 && alive:
-		return resource.Errorf(resource.ReasonInUse, "%s runs %s, so the server cannot be removed", resource.Object{Kind: "server", Name: name}, describe.Names("machine", machines)).
+		return resource.Errorf(resource.ReasonInUse, "%s runs %s, so the server cannot be removed",
+			resource.Object{Kind: "server", Name: name}, describe.Names("machine", machines)).
 			Suggest(resource.Remedy(resource.ActionDrain, "server", name))
 	case len(apiview.MayStillRun(st, s)) > 0:
-		return resource.Errorf(resource.ReasonInUse, "%s is lost and may still be running %s", resource.Object{Kind: "server", Name: name}, describe.Names("workload", apiview.MayStillRun(st, s))).
+		return resource.Errorf(resource.ReasonInUse, "%s is lost and may still be running %s",
+			resource.Object{Kind: "server", Name: name}, describe.Names("workload", apiview.MayStillRun(st, s))).
 			Suggest(resource.Remedy(resource.ActionConfirmOff, "server", name))
 	case len(machines) > 0:
-		return resource.Errorf(resource.ReasonInUse, "%s runs %s: stop or remove them first", resource.Object{Kind: "server", Name: name}, describe.Names("machine", machines))
+		return resource.Errorf(resource.ReasonInUse, "%s runs %s: stop or remove them first",
+			resource.Object{Kind: "server", Name: name}, describe.Names("machine", machines))
 	case len(volumes) > 0 && alive:
-		return resource.Errorf(resource.ReasonWouldLoseData, "%s has the only in-sync replica of %s, so the server cannot be removed", resource.Object{Kind: "server", Name: name}, describe.Names("volume", volumes)).
+		return resource.Errorf(resource.ReasonWouldLoseData,
+			"%s has the only in-sync replica of %s, so the server cannot be removed",
+			resource.Object{Kind: "server", Name: name}, describe.Names("volume", volumes)).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))
 	case len(volumes) > 0:
-		return resource.Errorf(resource.ReasonWouldLoseData, "%s has the only in-sync replica of %s: start the server, or discard its data with --force", resource.Object{Kind: "server", Name: name}, describe.Names("volume", volumes))
+		return resource.Errorf(resource.ReasonWouldLoseData,
+			"%s has the only in-sync replica of %s: start the server, or discard its data with --force",
+			resource.Object{Kind: "server", Name: name}, describe.Names("volume", volumes))
 	case len(replicas) > 0 && alive:
-		return resource.Errorf(resource.ReasonInUse, "%s has replicas of %s, so the server cannot be removed", resource.Object{Kind: "server", Name: name}, describe.Names("volume", replicas)).
+		return resource.Errorf(resource.ReasonInUse, "%s has replicas of %s, so the server cannot be removed",
+			resource.Object{Kind: "server", Name: name}, describe.Names("volume", replicas)).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))
 	case len(images) > 0 && alive:
-		return resource.Errorf(resource.ReasonWouldLoseData, "%s has the only copy of %s, so the server cannot be removed", resource.Object{Kind: "server", Name: name}, describe.Names("image", images)).
+		return resource.Errorf(resource.ReasonWouldLoseData,
+			"%s has the only copy of %s, so the server cannot be removed",
+			resource.Object{Kind: "server", Name: name}, describe.Names("image", images)).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))
 	case len(images) > 0:
-		return resource.Errorf(resource.ReasonWouldLoseData, "%s has the only copy of %s: start the server, or discard its images with --force", resource.Object{Kind: "server", Name: name}, describe.Names("image", images))
+		return resource.Errorf(resource.ReasonWouldLoseData,
+			"%s has the only copy of %s: start the server, or discard its images with --force",
+			resource.Object{Kind: "server", Name: name}, describe.Names("image", images))
 	}
 	return nil
 }

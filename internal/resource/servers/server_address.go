@@ -42,7 +42,8 @@ func (s Service) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 	}
 	id := server.GetMeta().GetId()
 	if m := cephrecord.MonitorOn(cephrecord.DeployedStore(st), id); m != nil && address != "" && address != m.GetAddress() {
-		return nil, resource.Errorf(resource.ReasonInUse, "%s runs a Ceph monitor, whose address cannot change", resource.Object{Kind: "server", Name: name}).
+		return nil, resource.Errorf(resource.ReasonInUse, "%s runs a Ceph monitor, whose address cannot change",
+			resource.Object{Kind: "server", Name: name}).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))
 	}
 	if id == s.Env.ServerID {
@@ -52,13 +53,17 @@ func (s Service) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 		return &argonv1.SetServerResponse{Server: apiview.Server(st, server)}, nil
 	}
 	if resource.IsForwarded(ctx) {
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "the request for %s was forwarded to the wrong server: try again", resource.Object{Kind: "server", Name: name})
+		return nil, resource.Errorf(resource.ReasonUnsuitable,
+			"the request for %s was forwarded to the wrong server: try again", resource.Object{Kind: "server", Name: name})
 	}
 	if !placement.Alive(st, id) && address == "" {
-		return nil, resource.Errorf(resource.ReasonServerDown, "%s is not responding: start it first", resource.Object{Kind: "server", Name: name})
+		return nil, resource.Errorf(resource.ReasonServerDown, "%s is not responding: start it first",
+			resource.Object{Kind: "server", Name: name})
 	}
 	if !placement.Alive(st, id) {
-		return nil, resource.Errorf(resource.ReasonServerDown, "%s does not respond at %s; if it has moved to the new address, start it with --address %s", resource.Object{Kind: "server", Name: name}, server.GetAddress(), address).
+		return nil, resource.Errorf(resource.ReasonServerDown,
+			"%s does not respond at %s; if it has moved to the new address, start it with --address %s",
+			resource.Object{Kind: "server", Name: name}, server.GetAddress(), address).
 			Suggest(resource.RemedyWith(resource.ActionMeet, "server", name, address))
 	}
 	servers, err := s.Env.Peers.Servers(id)

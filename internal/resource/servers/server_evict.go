@@ -47,7 +47,8 @@ func evict(ctx context.Context, env *resource.Env, req *argonv1.RemoveServerRequ
 		return err
 	}
 	if names := apiview.MayStillRun(st, st.Servers.Get(id)); len(names) > 0 {
-		return resource.Errorf(resource.ReasonRunning, "the certificate of %s is revoked, but the server may still be running %s: power it off, then remove it again",
+		return resource.Errorf(resource.ReasonRunning,
+			"the certificate of %s is revoked, but the server may still be running %s: power it off, then remove it again",
 			resource.Object{Kind: "server", Name: req.GetName()}, describe.Names("workload", names))
 	}
 	return nil

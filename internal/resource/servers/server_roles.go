@@ -27,13 +27,16 @@ func (s Service) SetServerRoles(ctx context.Context, req *argonv1.SetServerRoles
 		}
 		words = append(words, record.FormatEnum(r))
 	}
-	view, err := s.changeServer(ctx, req, "server-roles", "roles set to "+strings.Join(words, ", "), func(st *catalog.State, server *argonv1.Server) error {
-		if server.GetWitness() {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and can only vote: remove it and rejoin it without --witness", resource.Object{Kind: "server", Name: name})
-		}
-		record.SetRoles(server, roles)
-		return checkRolesCovered(st, server)
-	})
+	view, err := s.changeServer(ctx, req, "server-roles", "roles set to "+strings.Join(words, ", "),
+		func(st *catalog.State, server *argonv1.Server) error {
+			if server.GetWitness() {
+				return resource.Errorf(resource.ReasonUnsuitable,
+					"%s is a witness and can only vote: remove it and rejoin it without --witness",
+					resource.Object{Kind: "server", Name: name})
+			}
+			record.SetRoles(server, roles)
+			return checkRolesCovered(st, server)
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -55,18 +58,26 @@ func checkRolesCovered(st *catalog.State, next *argonv1.Server) error {
 		{"votes", func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) }},
 	} {
 		if !slices.ContainsFunc(resource.SortedRecords(&after.Servers), role.has) {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s is the last server that %s, so it must keep that role", resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, role.what)
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s is the last server that %s, so it must keep that role",
+				resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, role.what)
 		}
 	}
-	if store := cephrecord.DeployedStore(st); cephrecord.RunsCeph(store, next.GetMeta().GetId()) && (!record.HasRole(next, record.RoleStore) || !record.HasRole(next, record.RoleVote)) {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s needs the store and vote roles to run Ceph for store %s: evacuate it and remove its Ceph disks first", resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, store.GetMeta().GetName())
+	store := cephrecord.DeployedStore(st)
+	if cephrecord.RunsCeph(store, next.GetMeta().GetId()) &&
+		(!record.HasRole(next, record.RoleStore) || !record.HasRole(next, record.RoleVote)) {
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s needs the store and vote roles to run Ceph for store %s: evacuate it and remove its Ceph disks first",
+			resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, store.GetMeta().GetName())
 	}
 	if record.HasRole(next, record.RoleStore) {
 		return nil
 	}
 	for v := range st.VolumesOn(next.GetMeta().GetId()) {
 		if driver.Home(v) == next.GetMeta().GetId() {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s needs the store role for local volume %s: remove the volume first", resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, record.QualifiedName(v))
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s needs the store role for local volume %s: remove the volume first",
+				resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, record.QualifiedName(v))
 		}
 	}
 	return nil

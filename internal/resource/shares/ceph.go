@@ -34,7 +34,8 @@ func chooseStore(st *catalog.State, req *argonv1.CreateShareRequest) (string, er
 		return storeOf(source), nil
 	case named != "":
 		return named, nil
-	case req.GetSpec().GetReplicas() != 0, catalog.Named(&st.Volumes, sharerecord.VolumeName(req.GetName())) != nil, preferred.GetCeph().GetFileSystem() == "":
+	case req.GetSpec().GetReplicas() != 0, catalog.Named(&st.Volumes, sharerecord.VolumeName(req.GetName())) != nil,
+		preferred.GetCeph().GetFileSystem() == "":
 		return mirrorStore, nil
 	}
 	return preferred.GetMeta().GetName(), nil
@@ -45,15 +46,18 @@ func PlanSubvolume(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShare
 	name, size, store := req.GetName(), req.GetSpec().GetSizeBytes(), catalog.Named(&st.Stores, storeName)
 	switch {
 	case store == nil:
-		return nil, resource.Errorf(resource.ReasonNotFound, "share %s: unknown store %q (want %s or the name of a Ceph store)", name, storeName, mirrorStore)
+		return nil, resource.Errorf(resource.ReasonNotFound,
+			"share %s: unknown store %q (want %s or the name of a Ceph store)", name, storeName, mirrorStore)
 	case store.GetRemoving():
 		return nil, resource.Errorf(resource.ReasonBeingRemoved, "share %s: store %s is being removed", name, storeName)
 	case store.GetStatus().GetFull():
-		return nil, resource.Errorf(resource.ReasonNoCapacity, "share %s: store %s is full: add disks, or remove volumes, shares or snapshots", name, storeName)
+		return nil, resource.Errorf(resource.ReasonNoCapacity,
+			"share %s: store %s is full: add disks, or remove volumes, shares or snapshots", name, storeName)
 	case store.GetCeph().GetFileSystem() == "":
 		return nil, resource.Errorf(resource.ReasonUnsuitable, "share %s: store %s has no CephFS file system", name, storeName)
 	case catalog.Named(&st.Volumes, sharerecord.RecoveryVolumeName(name)) != nil:
-		return nil, resource.Errorf(resource.ReasonInUse, "share %s needs the volume name %s, which is taken", name, sharerecord.RecoveryVolumeName(name))
+		return nil, resource.Errorf(resource.ReasonInUse, "share %s needs the volume name %s, which is taken",
+			name, sharerecord.RecoveryVolumeName(name))
 	}
 	txn.Put(proto.CloneOf(store)) // conflicts with the store's removal
 	source := sharerecord.Named(st, req.GetSnapshotShare())
@@ -69,7 +73,8 @@ func PlanSubvolume(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShare
 	}
 	txn.Put(proto.CloneOf(source)) // conflicts with the snapshot's removal
 	return &argonv1.Subvolume{
-		Store: storeName, SizeBytes: cmp.Or(size, from.GetSizeBytes()), SourceShareId: source.GetMeta().GetId(), SourceSnapshot: req.GetSnapshot(),
+		Store: storeName, SizeBytes: cmp.Or(size, from.GetSizeBytes()), SourceShareId: source.GetMeta().GetId(),
+		SourceSnapshot: req.GetSnapshot(),
 	}, nil
 }
 
@@ -77,15 +82,19 @@ func PlanSubvolume(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShare
 // means any snapshot.
 func checkNotCopied(st *catalog.State, app *argonv1.App, snapshot string) error {
 	for clone := range st.SharesIn(storeOf(app)) {
-		if s := clone.GetSubvolume(); s.GetSourceShareId() == app.GetMeta().GetId() && (snapshot == "" || snapshot == s.GetSourceSnapshot()) {
-			return resource.Errorf(resource.ReasonInUse, "snapshot %s of share %s is still being copied to share %s", s.GetSourceSnapshot(), app.GetMeta().GetName(), clone.GetMeta().GetName())
+		s := clone.GetSubvolume()
+		if s.GetSourceShareId() == app.GetMeta().GetId() && (snapshot == "" || snapshot == s.GetSourceSnapshot()) {
+			return resource.Errorf(resource.ReasonInUse, "snapshot %s of share %s is still being copied to share %s",
+				s.GetSourceSnapshot(), app.GetMeta().GetName(), clone.GetMeta().GetName())
 		}
 	}
 	return nil
 }
 
 // changeSubvolume edits the subvolume record of a share, and waits until the leader has caught up.
-func (s Service) changeSubvolume(ctx context.Context, name string, edit func(*catalog.State, *argonv1.App) error, done func(*argonv1.Subvolume) bool) error {
+func (s Service) changeSubvolume(
+	ctx context.Context, name string, edit func(*catalog.State, *argonv1.App) error, done func(*argonv1.Subvolume) bool,
+) error {
 	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		app, err := changeable(st, name)
 		if err != nil {
@@ -124,7 +133,9 @@ func (s Service) awaitSubvolume(ctx context.Context, name string, done func(*arg
 	case v == nil:
 		return resource.NotFound(kind, name)
 	}
-	return resource.Errorf(resource.ReasonInterrupted, "share %s: the change is recorded and will be retried, but failed in store %s: %s", name, v.GetStore(), v.GetProblem())
+	return resource.Errorf(resource.ReasonInterrupted,
+		"share %s: the change is recorded and will be retried, but failed in store %s: %s",
+		name, v.GetStore(), v.GetProblem())
 }
 
 // abandon completes a removal that failed with the given error, without deleting the subvolume. It

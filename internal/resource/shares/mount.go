@@ -52,7 +52,8 @@ func planMount(st *catalog.State, txn *catalog.Txn, req *argonv1.MountShareReque
 	case server == nil:
 		return "", resource.NotFound("server", req.GetServer())
 	case !record.AcceptsMounts(server):
-		return "", resource.Errorf(resource.ReasonUnsuitable, "server %s cannot mount a share, because it is drained or is a witness", req.GetServer())
+		return "", resource.Errorf(resource.ReasonUnsuitable,
+			"server %s cannot mount a share, because it is drained or is a witness", req.GetServer())
 	}
 	if err := machines.CheckSharePath(resource.Object{Kind: "server", Name: req.GetServer()}, req.GetName(), at); err != nil {
 		return "", err
@@ -62,17 +63,22 @@ func planMount(st *catalog.State, txn *catalog.Txn, req *argonv1.MountShareReque
 		template := other.GetSpec().GetTemplate()
 		switch taken := record.ServerMount(template); {
 		case taken.GetServerId() != server.GetMeta().GetId():
-		case st.Owns(other) && taken.GetPath() == at && proto.Equal(template.GetShares()[0], use) && other.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING:
+		case st.Owns(other) && taken.GetPath() == at && proto.Equal(template.GetShares()[0], use) &&
+			other.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING:
 			return other.GetMeta().GetName(), nil
 		case strings.HasPrefix(at+"/", taken.GetPath()+"/"), strings.HasPrefix(taken.GetPath(), at+"/"):
-			return "", resource.Errorf(resource.ReasonInUse, "server %s already mounts share %s at %s: unmount it first", req.GetServer(), template.GetShares()[0].GetName(), taken.GetPath())
+			return "", resource.Errorf(resource.ReasonInUse,
+				"server %s already mounts share %s at %s: unmount it first",
+				req.GetServer(), template.GetShares()[0].GetName(), taken.GetPath())
 		}
 	}
 	holder = holderName(server, at)
 	spec := &argonv1.AppSpec{Everywhere: true, Template: &argonv1.MachineSpec{
 		MemoryBytes: holderMemory, Shares: []*argonv1.ShareMount{use},
-		Networks:  []*argonv1.NetworkInterface{{NetworkId: sharerecord.NetworkID(app.GetSpec().GetTemplate())}},
-		Container: &argonv1.Container{ServerMount: &argonv1.ServerMount{ServerId: server.GetMeta().GetId(), Path: at}, WritableLayerBytes: layerBytes},
+		Networks: []*argonv1.NetworkInterface{{NetworkId: sharerecord.NetworkID(app.GetSpec().GetTemplate())}},
+		Container: &argonv1.Container{
+			ServerMount: &argonv1.ServerMount{ServerId: server.GetMeta().GetId(), Path: at}, WritableLayerBytes: layerBytes,
+		},
 	}}
 	err = apps.PlanCreate(st, txn, &argonv1.CreateAppRequest{Name: holder, Spec: spec}, nil)
 	if coded, ok := errors.AsType[*resource.Error](err); ok { // The user has not seen the app's name.
@@ -90,7 +96,8 @@ func (s Service) UnmountShare(ctx context.Context, req *argonv1.UnmountShareRequ
 	}
 	check := func(_ *catalog.State, app *argonv1.App) error {
 		if t := app.GetSpec().GetTemplate(); record.ServerMount(t) == nil || t.GetShares()[0].GetName() != req.GetName() {
-			return resource.Errorf(resource.ReasonNotFound, "server %s does not mount share %s at %s", req.GetServer(), req.GetName(), req.GetPath())
+			return resource.Errorf(resource.ReasonNotFound, "server %s does not mount share %s at %s",
+				req.GetServer(), req.GetName(), req.GetPath())
 		}
 		return nil
 	}
@@ -98,7 +105,8 @@ func (s Service) UnmountShare(ctx context.Context, req *argonv1.UnmountShareRequ
 	if err := check(st, catalog.Named(&st.Apps, holder)); err != nil {
 		return nil, err
 	}
-	if _, err := (apps.Service{Env: s.Env}).Remove(ctx, &argonv1.RemoveAppRequest{Name: holder, Force: true, AcceptLoss: true}, check); err != nil {
+	if _, err := (apps.Service{Env: s.Env}).Remove(ctx,
+		&argonv1.RemoveAppRequest{Name: holder, Force: true, AcceptLoss: true}, check); err != nil {
 		return nil, err
 	}
 	return &argonv1.UnmountShareResponse{}, nil

@@ -50,7 +50,9 @@ func (s Service) planCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.Cr
 	}
 	store, err := chooseStore(st, req)
 	source := sharerecord.Named(st, req.GetSnapshotShare()).GetSpec().GetTemplate()
-	spec := merge(&argonv1.ShareSpec{Store: store, MemoryBytes: defaultMemory, NetworkId: sharerecord.NetworkID(source), Export: &argonv1.ShareExport{}}, req.GetSpec())
+	spec := merge(&argonv1.ShareSpec{
+		Store: store, MemoryBytes: defaultMemory, NetworkId: sharerecord.NetworkID(source), Export: &argonv1.ShareExport{},
+	}, req.GetSpec())
 	if err := cmp.Or(err, checkSpec(name, spec)); err != nil {
 		return err
 	}
@@ -73,7 +75,10 @@ func (s Service) planCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.Cr
 // planVolume plans the creation of a new share's volume. If a volume with that name exists, such as
 // an imported backup, the share uses it.
 func (s Service) planVolume(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShareRequest) (*argonv1.Volume, error) {
-	want := volumes.CreateOptions{Name: sharerecord.VolumeName(req.GetName()), Size: req.GetSpec().GetSizeBytes(), Replicas: req.GetSpec().GetReplicas()}
+	want := volumes.CreateOptions{
+		Name: sharerecord.VolumeName(req.GetName()), Size: req.GetSpec().GetSizeBytes(),
+		Replicas: req.GetSpec().GetReplicas(),
+	}
 	source, existing := req.GetSnapshotShare(), catalog.Named(&st.Volumes, want.Name)
 	switch {
 	case source != "":
@@ -81,7 +86,9 @@ func (s Service) planVolume(st *catalog.State, txn *catalog.Txn, req *argonv1.Cr
 	case existing == nil || existing.GetRemoving():
 		want.Size, want.Store = cmp.Or(want.Size, appplan.NewVolumeBytes), argonv1.VolumeStore_VOLUME_STORE_MIRROR
 	case want.Replicas != 0 && want.Replicas != existing.GetDesiredReplicas(), want.Size != 0 && want.Size < existing.GetSizeBytes():
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "share %s: its volume %s already exists with another size or replica count: omit both", req.GetName(), want.Name)
+		return nil, resource.Errorf(resource.ReasonUnsuitable,
+			"share %s: its volume %s already exists with another size or replica count: omit both",
+			req.GetName(), want.Name)
 	default:
 		return existing, volumes.CheckUnused(st, existing, "cannot create a share on")
 	}
@@ -98,7 +105,8 @@ func (s Service) SetShare(ctx context.Context, req *argonv1.SetShareRequest) (*a
 		}
 		current := specOf(st, old)
 		spec := merge(current, req.GetSpec())
-		if err := cmp.Or(resource.CheckRevision(kind, old.GetMeta(), req), checkSpec(name, spec), checkChange(st, name, current, spec)); err != nil {
+		if err := cmp.Or(resource.CheckRevision(kind, old.GetMeta(), req), checkSpec(name, spec),
+			checkChange(st, name, current, spec)); err != nil {
 			return err
 		}
 		app, next := proto.CloneOf(old), appSpec(name, spec)
@@ -191,7 +199,9 @@ func (s Service) RemoveShare(ctx context.Context, req *argonv1.RemoveShareReques
 		return nil, resource.Invalidf("share %s: only files in a Ceph store can be abandoned", name)
 	}
 	removal := &argonv1.RemoveAppRequest{Name: name, Revision: req.GetRevision(), Force: true, AcceptLoss: true}
-	_, err = apps.Service{Env: s.Env}.Remove(ctx, removal, func(st *catalog.State, app *argonv1.App) error { return s.checkRemovable(st, app, req) })
+	_, err = apps.Service{Env: s.Env}.Remove(ctx, removal, func(st *catalog.State, app *argonv1.App) error {
+		return s.checkRemovable(st, app, req)
+	})
 	if err != nil && req.GetAbandon() {
 		err = s.abandon(ctx, v.GetMeta().GetId(), err)
 	}
@@ -215,7 +225,9 @@ func (s Service) checkRemovable(st *catalog.State, app *argonv1.App, req *argonv
 		return resource.NotFound(kind, is.Name)
 	}
 	if users := sharerecord.Users(st, is.Name); len(users) > 0 {
-		return resource.Errorf(resource.ReasonInUse, "%s is in use by %s: update each app without the share, deny each machine access, and unmount it from each server first", is, strings.Join(users, ", "))
+		return resource.Errorf(resource.ReasonInUse,
+			"%s is in use by %s: update each app without the share, deny each machine access, and unmount it from each server first",
+			is, strings.Join(users, ", "))
 	}
 	if err := cmp.Or(resource.CheckUnprotected(kind, app.GetMeta()), checkNotCopied(st, app, "")); err != nil {
 		return err

@@ -14,7 +14,9 @@ import (
 const maxSubvolumeSnapshots = 100
 
 // CreateShareSnapshot takes a snapshot of a share. It returns once the snapshot exists.
-func (s Service) CreateShareSnapshot(ctx context.Context, req *argonv1.CreateShareSnapshotRequest) (*argonv1.CreateShareSnapshotResponse, error) {
+func (s Service) CreateShareSnapshot(
+	ctx context.Context, req *argonv1.CreateShareSnapshotRequest,
+) (*argonv1.CreateShareSnapshotResponse, error) {
 	name, snapshot := req.GetName(), req.GetSnapshot()
 	v, err := s.get(ctx, name)
 	if err := cmp.Or(err, resource.CheckName("snapshot", snapshot)); err != nil {
@@ -57,21 +59,26 @@ func addSnapshot(app *argonv1.App, name string) error {
 	case findSnapshot(v, name) != nil:
 		return resource.AlreadyExists("snapshot", name)
 	case len(v.GetSnapshots()) >= maxSubvolumeSnapshots:
-		return resource.Errorf(resource.ReasonUnsuitable, "share %s has too many snapshots (limit %d)", app.GetMeta().GetName(), maxSubvolumeSnapshots)
+		return resource.Errorf(resource.ReasonUnsuitable, "share %s has too many snapshots (limit %d)",
+			app.GetMeta().GetName(), maxSubvolumeSnapshots)
 	}
 	v.Snapshots = append(v.Snapshots, &argonv1.SubvolumeSnapshot{Name: name})
 	return nil
 }
 
 // RemoveShareSnapshot removes a snapshot of a share.
-func (s Service) RemoveShareSnapshot(ctx context.Context, req *argonv1.RemoveShareSnapshotRequest) (*argonv1.RemoveShareSnapshotResponse, error) {
+func (s Service) RemoveShareSnapshot(
+	ctx context.Context, req *argonv1.RemoveShareSnapshotRequest,
+) (*argonv1.RemoveShareSnapshotResponse, error) {
 	name, snapshot := req.GetName(), req.GetSnapshot()
 	v, err := s.get(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	if v.GetSubvolume() == nil {
-		_, err = volumes.Snapshots{Env: s.Env}.RemoveSnapshot(ctx, &argonv1.RemoveSnapshotRequest{Volume: v.GetVolume(), Name: snapshot, AcceptLoss: true})
+		_, err = volumes.Snapshots{Env: s.Env}.RemoveSnapshot(ctx, &argonv1.RemoveSnapshotRequest{
+			Volume: v.GetVolume(), Name: snapshot, AcceptLoss: true,
+		})
 	} else {
 		err = s.changeSubvolume(ctx, name,
 			func(st *catalog.State, app *argonv1.App) error { return markRemoved(st, app, snapshot) },

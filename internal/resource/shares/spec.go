@@ -52,13 +52,15 @@ func checkSpec(name string, s *argonv1.ShareSpec) error {
 	grants := s.GetExport().GetAllow()
 	switch {
 	case s.GetSizeBytes() != 0 && s.GetSizeBytes() < minSize:
-		return resource.Invalidf("share %s: size %s is too small (want at least %s)", name, humanize.IBytes(s.GetSizeBytes()), humanize.IBytes(minSize))
+		return resource.Invalidf("share %s: size %s is too small (want at least %s)",
+			name, humanize.IBytes(s.GetSizeBytes()), humanize.IBytes(minSize))
 	case s.GetStore() != mirrorStore && s.GetReplicas() != 0:
 		return resource.Invalidf("share %s: a replica count applies only to the store %s, and not to %s", name, mirrorStore, s.GetStore())
 	case s.GetStore() != mirrorStore && (s.GetSizeBytes()%resource.MiB != 0 || s.GetSizeBytes() > math.MaxInt64):
 		return resource.Invalidf("share %s: invalid size of %d bytes (want whole MiB, and less than 8 EiB)", name, s.GetSizeBytes())
 	case s.GetMemoryBytes() < minMemory:
-		return resource.Invalidf("share %s: memory limit %s is too small (want at least %s)", name, humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(minMemory))
+		return resource.Invalidf("share %s: memory limit %s is too small (want at least %s)",
+			name, humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(minMemory))
 	case len(grants) > maxGrants:
 		return resource.Invalidf("share %s: too many allowed CIDRs: %d (limit %d)", name, len(grants), maxGrants)
 	}
@@ -69,7 +71,8 @@ func checkSpec(name string, s *argonv1.ShareSpec) error {
 		case err != nil:
 			return resource.Invalidf("share %s: %w", name, err)
 		case p.Bits() > maxIPv6Bits && !p.IsSingleIP():
-			return resource.Invalidf("share %s: unsupported CIDR %s (want a prefix length of at most %d, or a single address)", name, p, maxIPv6Bits)
+			return resource.Invalidf("share %s: unsupported CIDR %s (want a prefix length of at most %d, or a single address)",
+				name, p, maxIPv6Bits)
 		case seen[p]:
 			return resource.Invalidf("share %s: %s is allowed twice", name, p)
 		}
@@ -85,11 +88,14 @@ func checkChange(st *catalog.State, name string, from, to *argonv1.ShareSpec) er
 	case to.GetStore() != from.GetStore():
 		return resource.Errorf(resource.ReasonUnsuitable, "share %s cannot move from store %s to another store", name, from.GetStore())
 	case (was.GetReadOnly() != is.GetReadOnly() || was.GetRootSquash() != is.GetRootSquash()) && sharerecord.MountedDirectly(st, name):
-		return resource.Errorf(resource.ReasonInUse, "share %s: read-only and root squash cannot change while apps or servers mount it directly from Ceph", name)
+		return resource.Errorf(resource.ReasonInUse,
+			"share %s: read-only and root squash cannot change while apps or servers mount it directly from Ceph", name)
 	case networks.NetworkID(st, to.GetNetworkId()) != from.GetNetworkId():
-		return resource.Errorf(resource.ReasonUnsuitable, "share %s cannot move to another network, because its clients know its address", name)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"share %s cannot move to another network, because its clients know its address", name)
 	case to.GetSizeBytes() < from.GetSizeBytes():
-		return resource.Invalidf("share %s cannot shrink from %s to %s", name, humanize.IBytes(from.GetSizeBytes()), humanize.IBytes(to.GetSizeBytes()))
+		return resource.Invalidf("share %s cannot shrink from %s to %s",
+			name, humanize.IBytes(from.GetSizeBytes()), humanize.IBytes(to.GetSizeBytes()))
 	}
 	return nil
 }
@@ -99,15 +105,19 @@ func checkChange(st *catalog.State, name string, from, to *argonv1.ShareSpec) er
 // every move stalls all of its clients.
 func appSpec(name string, s *argonv1.ShareSpec) *argonv1.AppSpec {
 	template := &argonv1.MachineSpec{
-		MemoryBytes: s.GetMemoryBytes(), Priority: argonv1.Priority_PRIORITY_HIGHEST, Rebalance: argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER,
-		Container: &argonv1.Container{Export: s.GetExport(), WritableLayerBytes: layerBytes, Health: &argonv1.HealthCheck{Port: share.Port}},
+		MemoryBytes: s.GetMemoryBytes(), Priority: argonv1.Priority_PRIORITY_HIGHEST,
+		Rebalance: argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER,
+		Container: &argonv1.Container{
+			Export: s.GetExport(), WritableLayerBytes: layerBytes, Health: &argonv1.HealthCheck{Port: share.Port},
+		},
 	}
 	if s.GetNetworkId() != "" {
 		template.Networks = []*argonv1.NetworkInterface{{NetworkId: s.GetNetworkId()}}
 	}
 	volume := &argonv1.AppVolume{
-		Name: sharerecord.VolumeName(name), Path: share.VolumeDir, FileSystem: "xfs", SizeBytes: s.GetSizeBytes(), Replicas: s.GetReplicas(),
-		Storage: &argonv1.Storage{Store: mirrorStore},
+		Name: sharerecord.VolumeName(name), Path: share.VolumeDir, FileSystem: "xfs", SizeBytes: s.GetSizeBytes(),
+		Replicas: s.GetReplicas(),
+		Storage:  &argonv1.Storage{Store: mirrorStore},
 	}
 	if s.GetStore() != mirrorStore {
 		volume.Name, volume.SizeBytes = sharerecord.RecoveryVolumeName(name), minSize
@@ -122,7 +132,8 @@ func specOf(st *catalog.State, app *argonv1.App) *argonv1.ShareSpec {
 	template, want := app.GetSpec().GetTemplate(), app.GetSpec().GetVolumes()[0]
 	v := catalog.Named(&st.Volumes, want.GetName())
 	spec := &argonv1.ShareSpec{
-		Store: storeOf(app), SizeBytes: max(want.GetSizeBytes(), v.GetSizeBytes(), v.GetDesiredSizeBytes()), Replicas: cmp.Or(v.GetDesiredReplicas(), want.GetReplicas()),
+		Store: storeOf(app), SizeBytes: max(want.GetSizeBytes(), v.GetSizeBytes(), v.GetDesiredSizeBytes()),
+		Replicas:  cmp.Or(v.GetDesiredReplicas(), want.GetReplicas()),
 		NetworkId: sharerecord.NetworkID(template), MemoryBytes: template.GetMemoryBytes(), Export: template.GetContainer().GetExport(),
 	}
 	if subvolume := app.GetSubvolume(); subvolume != nil {

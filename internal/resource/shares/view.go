@@ -24,7 +24,8 @@ func View(st *catalog.State, app *argonv1.App) *argonv1.ShareView {
 	name, spec := app.GetMeta().GetName(), specOf(st, app)
 	v := &argonv1.ShareView{
 		Meta: app.GetMeta(), Spec: spec, Volume: volumeName(app), Network: st.Networks.Get(spec.GetNetworkId()).GetMeta().GetName(),
-		Users: sharerecord.Users(st, name), Problem: cmp.Or(app.GetSubvolume().GetProblem(), app.GetProblem()), Subvolume: app.GetSubvolume(),
+		Users: sharerecord.Users(st, name), Problem: cmp.Or(app.GetSubvolume().GetProblem(), app.GetProblem()),
+		Subvolume: app.GetSubvolume(),
 	}
 	if app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 		v.Problem = cmp.Or(v.GetProblem(), "the share is being removed")

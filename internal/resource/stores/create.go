@@ -86,13 +86,16 @@ func checkConflicts(st *catalog.State, req *argonv1.CreateStoreRequest) error {
 		return resource.AlreadyExists(catalog.KindStore, name)
 	}
 	if other := cephrecord.DeployedStore(st); other != nil && external == nil {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: a cluster can deploy only one Ceph store: add the disks to store %s", subject(name), other.GetMeta().GetName())
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s: a cluster can deploy only one Ceph store: add the disks to store %s",
+			subject(name), other.GetMeta().GetName())
 	}
 	if external == nil {
 		return checkPortsFree(st, name)
 	}
 	key := external.GetKeySecret()
-	if key != "" && (cephrecord.StoreWithKey(st, key) != nil || len(slices.Collect(st.AppsWith(key)))+len(slices.Collect(st.MachinesWith(key))) > 0) {
+	if key != "" && (cephrecord.StoreWithKey(st, key) != nil ||
+		len(slices.Collect(st.AppsWith(key)))+len(slices.Collect(st.MachinesWith(key))) > 0) {
 		return resource.Errorf(resource.ReasonInUse, "%s: secret %s is used by a workload or another store", subject(name), key)
 	}
 	return nil
@@ -104,7 +107,8 @@ func checkPortsFree(st *catalog.State, store string) error {
 	check := func(noun, name string, spec *argonv1.MachineSpec) error {
 		for _, p := range spec.GetPorts() {
 			if !p.GetUdp() && slices.Contains(reserved, uint16(p.GetClusterPort())) {
-				return resource.Errorf(resource.ReasonInUse, "%s: Ceph needs port %d, which %s %s publishes", subject(store), p.GetClusterPort(), noun, name)
+				return resource.Errorf(resource.ReasonInUse, "%s: Ceph needs port %d, which %s %s publishes",
+					subject(store), p.GetClusterPort(), noun, name)
 			}
 		}
 		return nil
@@ -128,9 +132,12 @@ func checkPoolUnused(st *catalog.State, s *argonv1.Store) error {
 		switch c := other.GetCeph(); {
 		case c.GetFsid() != s.GetCeph().GetFsid():
 		case other.GetDeployment() != nil:
-			return resource.Errorf(resource.ReasonInUse, "%s: this Ceph cluster is the deployed store %s, and cannot be added again", subject(s.GetMeta().GetName()), other.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonInUse,
+				"%s: this Ceph cluster is the deployed store %s, and cannot be added again",
+				subject(s.GetMeta().GetName()), other.GetMeta().GetName())
 		case c.GetPool() == s.GetCeph().GetPool():
-			return resource.Errorf(resource.ReasonInUse, "%s: pool %s already belongs to store %s", subject(s.GetMeta().GetName()), s.GetCeph().GetPool(), other.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonInUse, "%s: pool %s already belongs to store %s",
+				subject(s.GetMeta().GetName()), s.GetCeph().GetPool(), other.GetMeta().GetName())
 		}
 	}
 	return nil
@@ -180,5 +187,8 @@ func clientWarnings(st *catalog.State) []string {
 	if len(names) == 0 {
 		return nil
 	}
-	return []string{describe.Names("server", names) + " cannot attach the store's volumes, which requires the vote role and the packages ceph-common and qemu-block-extra"}
+	return []string{
+		describe.Names("server", names) +
+			" cannot attach the store's volumes, which requires the vote role and the packages ceph-common and qemu-block-extra",
+	}
 }

@@ -42,7 +42,9 @@ func (s Service) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*arg
 	if req.GetDryRun() {
 		return res, appendDisk(store, disk)
 	}
-	_, err = s.change(ctx, req.GetStore(), func(_ *catalog.State, _ *catalog.Txn, next *argonv1.Store) error { return appendDisk(next, disk) })
+	_, err = s.change(ctx, req.GetStore(), func(_ *catalog.State, _ *catalog.Txn, next *argonv1.Store) error {
+		return appendDisk(next, disk)
+	})
 	res.Disk = cephrecord.OSDName(disk)
 	return res, err
 }
@@ -56,7 +58,9 @@ func (s Service) inspect(ctx context.Context, st *catalog.State, req *argonv1.Ad
 		return nil, resource.NotFound(catalog.KindServer, req.GetServer())
 	}
 	if err := cephlayout.CheckServer(st, server); err != nil {
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s cannot run Ceph: %w", resource.Object{Kind: catalog.KindServer, Name: req.GetServer()}, err)
+		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s cannot run Ceph: %w", resource.Object{
+			Kind: catalog.KindServer, Name: req.GetServer(),
+		}, err)
 	}
 	id, call := server.GetMeta().GetId(), s.inspectDevice
 	if id != s.Env.ServerID {
@@ -66,17 +70,24 @@ func (s Service) inspect(ctx context.Context, st *catalog.State, req *argonv1.Ad
 		}
 		call = peer.AddDisk
 	}
-	found, err := call(ctx, &argonv1.AddDiskRequest{Store: req.GetStore(), Server: req.GetServer(), Path: req.GetPath(), AttachOnly: true, DryRun: true})
+	found, err := call(ctx, &argonv1.AddDiskRequest{
+		Store: req.GetStore(), Server: req.GetServer(), Path: req.GetPath(), AttachOnly: true, DryRun: true,
+	})
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.CephDisk{Uuid: uuid.NewString(), ServerId: id, Path: req.GetPath(), SizeBytes: found.GetSizeBytes(), Phase: cephrecord.OSDFormatting}, nil
+	return &argonv1.CephDisk{
+		Uuid: uuid.NewString(), ServerId: id, Path: req.GetPath(), SizeBytes: found.GetSizeBytes(),
+		Phase: cephrecord.OSDFormatting,
+	}, nil
 }
 
 func (s Service) inspectDevice(ctx context.Context, req *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
 	size, err := deploy.CheckDevice(ctx, req.GetPath())
 	if err != nil {
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s: %w", resource.Object{Kind: catalog.KindServer, Name: req.GetServer()}, err)
+		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s: %w", resource.Object{
+			Kind: catalog.KindServer, Name: req.GetServer(),
+		}, err)
 	}
 	return &argonv1.AddDiskResponse{SizeBytes: size}, nil
 }
@@ -86,7 +97,8 @@ func (s Service) inspectDevice(ctx context.Context, req *argonv1.AddDiskRequest)
 func appendDisk(store *argonv1.Store, disk *argonv1.CephDisk) error {
 	name, d := store.GetMeta().GetName(), store.GetDeployment()
 	if d == nil {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s is an external Ceph cluster, whose disks Argon does not manage", subject(name))
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s is an external Ceph cluster, whose disks Argon does not manage", subject(name))
 	}
 	for _, other := range cephrecord.OSDsOn(store, disk.GetServerId()) {
 		if other.GetPath() == disk.GetPath() && other.GetPhase() == cephrecord.OSDFormatting {
@@ -128,7 +140,8 @@ func (s Service) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) error
 			return CheckReplicas(st, next)
 		}
 		if disks[i].GetPhase() >= cephrecord.OSDStopping {
-			return resource.Errorf(resource.ReasonBeingRemoved, "disk %s is already being destroyed: add it again afterwards", req.GetDisk())
+			return resource.Errorf(resource.ReasonBeingRemoved,
+				"disk %s is already being destroyed: add it again afterwards", req.GetDisk())
 		}
 		return nil
 	})
@@ -141,7 +154,8 @@ func CheckReplicas(st *catalog.State, s *argonv1.Store) error {
 		return resource.Invalidf("%s: invalid number of replicas %d (want 1 to %d)", subject(name), replicas, resource.MaxReplicas)
 	}
 	if servers := len(cephlayout.DataServers(st, s)); servers < replicas {
-		return resource.Errorf(resource.ReasonNoCapacity, "%s would have disks on %s, too few for %s: add a disk first, or keep fewer replicas",
+		return resource.Errorf(resource.ReasonNoCapacity,
+			"%s would have disks on %s, too few for %s: add a disk first, or keep fewer replicas",
 			subject(name), english.Plural(servers, "server", ""), english.Plural(replicas, "replica", ""))
 	}
 	return nil

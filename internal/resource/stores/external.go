@@ -66,7 +66,8 @@ func (s Service) testConnection(ctx context.Context, name string, c *argonv1.Cep
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	if found, err = probe.Access(ctx, c, key); err != nil {
-		return found, resource.Errorf(resource.ReasonUnsuitable, "%s: test Ceph from server %s: %w", subject(name), resource.ServerName(st, s.Env.ServerID), err)
+		return found, resource.Errorf(resource.ReasonUnsuitable, "%s: test Ceph from server %s: %w",
+			subject(name), resource.ServerName(st, s.Env.ServerID), err)
 	}
 	return found, nil
 }
@@ -83,7 +84,8 @@ func (s Service) reconnect(ctx context.Context, old *argonv1.Store, req *argonv1
 			return changedError(req.GetName())
 		}
 		next.Ceph = c
-		return cmp.Or(resource.CheckRevision(catalog.KindStore, next.GetMeta(), req), s.putKey(ctx, st, txn, c.GetKeySecret(), req.GetKey()))
+		return cmp.Or(resource.CheckRevision(catalog.KindStore, next.GetMeta(), req),
+			s.putKey(ctx, st, txn, c.GetKeySecret(), req.GetKey()))
 	})
 	if err != nil {
 		return nil, err

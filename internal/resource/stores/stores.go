@@ -62,8 +62,9 @@ func (s Service) GetStore(ctx context.Context, req *argonv1.GetStoreRequest) (*a
 func View(st *catalog.State, s *argonv1.Store) *argonv1.StoreView {
 	name, d := s.GetMeta().GetName(), s.GetDeployment()
 	v := &argonv1.StoreView{
-		Store: s, Spec: &argonv1.StoreSpec{Type: s.GetType(), Replicas: d.GetReplicas()}, IsDefault: st.Cluster.GetSettings().GetDefaultStore() == name,
-		Volumes: uint32(len(slices.Collect(st.VolumesIn(name)))), Shares: uint32(len(slices.Collect(st.SharesIn(name)))),
+		Store: s, Spec: &argonv1.StoreSpec{Type: s.GetType(), Replicas: d.GetReplicas()},
+		IsDefault: st.Cluster.GetSettings().GetDefaultStore() == name,
+		Volumes:   uint32(len(slices.Collect(st.VolumesIn(name)))), Shares: uint32(len(slices.Collect(st.SharesIn(name)))),
 	}
 	if d == nil {
 		v.Spec.External = s.GetCeph()
@@ -112,7 +113,9 @@ func GuardDefault(st *catalog.State, txn *catalog.Txn, name string) error {
 }
 
 // change updates a store's record.
-func (s Service) change(ctx context.Context, name string, edit func(*catalog.State, *catalog.Txn, *argonv1.Store) error) (*argonv1.StoreView, error) {
+func (s Service) change(
+	ctx context.Context, name string, edit func(*catalog.State, *catalog.Txn, *argonv1.Store) error,
+) (*argonv1.StoreView, error) {
 	var next *argonv1.Store
 	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		if next, err = editable(st, name); err != nil {
@@ -173,7 +176,8 @@ func (s Service) RemoveStore(ctx context.Context, req *argonv1.RemoveStoreReques
 		if !ok {
 			return resource.NotFound(catalog.KindStore, req.GetName())
 		}
-		if err := cmp.Or(resource.CheckRevision(catalog.KindStore, old.GetMeta(), req), checkRemovable(st, old, req.GetForce())); err != nil {
+		if err := cmp.Or(resource.CheckRevision(catalog.KindStore, old.GetMeta(), req),
+			checkRemovable(st, old, req.GetForce())); err != nil {
 			return err
 		}
 		next := proto.CloneOf(old)
@@ -220,9 +224,12 @@ func checkRemovable(st *catalog.State, s *argonv1.Store, force bool) error {
 	case len(shares) > 0:
 		return resource.Errorf(resource.ReasonInUse, "%s holds %s: remove its shares first", subject(name), describe.Names("share", shares))
 	case len(volumes) > 0:
-		return resource.Errorf(resource.ReasonInUse, "%s holds %s: move or remove its volumes first", subject(name), describe.Names("volume", volumes))
+		return resource.Errorf(resource.ReasonInUse, "%s holds %s: move or remove its volumes first",
+			subject(name), describe.Names("volume", volumes))
 	case len(down) > 0:
-		return resource.Errorf(resource.ReasonServerDown, "%s cannot be erased from servers that are down (%s): start them, or skip them with --force", subject(name), strings.Join(down, ", "))
+		return resource.Errorf(resource.ReasonServerDown,
+			"%s cannot be erased from servers that are down (%s): start them, or skip them with --force",
+			subject(name), strings.Join(down, ", "))
 	}
 	return checkNotRequested(st, name)
 }

@@ -78,7 +78,9 @@ func (c Collector) GetSupportBundle(ctx context.Context, req *argonv1.GetSupport
 }
 
 // addServer adds the diagnostics of one server. It returns an error only if the caller is gone.
-func (c Collector) addServer(ctx context.Context, b *Bundle, stream resource.Sender[response], server string, req *argonv1.DiagnoseRequest) error {
+func (c Collector) addServer(
+	ctx context.Context, b *Bundle, stream resource.Sender[response], server string, req *argonv1.DiagnoseRequest,
+) error {
 	if err := stream.Send(&response{Progress: "server " + server}); err != nil {
 		return err
 	}
@@ -102,7 +104,8 @@ func (c Collector) addServer(ctx context.Context, b *Bundle, stream resource.Sen
 		}
 		data = append(data, m.GetData()...)
 		if m.GetProblem() != "" {
-			if err := stream.Send(&response{Missing: b.AddMissing(archivePath(server, file, req.GetRecords()), m.GetProblem())}); err != nil {
+			if err := stream.Send(&response{Missing: b.AddMissing(archivePath(server, file, req.GetRecords()),
+				m.GetProblem())}); err != nil {
 				return err
 			}
 		}

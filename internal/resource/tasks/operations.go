@@ -31,39 +31,73 @@ type operation struct {
 
 // operations lists the RPCs that are tasks, by procedure.
 var operations = map[string]operation{
-	argonv1connect.ImageServiceImportImageProcedure:            {kind: catalog.KindImage, title: "Import image %s", interruptible: true},
-	argonv1connect.VolumeServiceImportVolumeProcedure:          {kind: catalog.KindVolume, title: "Import volume %s", interruptible: true},
-	argonv1connect.VolumeServiceCloneVolumeProcedure:           {kind: catalog.KindVolume, title: "Clone volume %s", interruptible: true},
-	argonv1connect.VolumeServiceExportVolumeProcedure:          {kind: catalog.KindVolume, title: "Export volume %s", interruptible: true},
-	argonv1connect.MachineServiceImportMachineProcedure:        {kind: catalog.KindMachine, title: "Import machine %s", interruptible: true},
-	argonv1connect.MachineServiceCreateMachineFromUrlProcedure: {kind: catalog.KindMachine, title: "Create machine %s from a URL", interruptible: true},
-	argonv1connect.MachineServiceExportMachineProcedure:        {kind: catalog.KindMachine, title: "Export machine %s", interruptible: true},
-	argonv1connect.MachineServiceCopyMachineProcedure:          {kind: catalog.KindMachine, title: "Clone machine %s", interruptible: true},
-	argonv1connect.MachineServiceCheckpointMachineProcedure:    {kind: catalog.KindMachine, title: "Checkpoint machine %s"},
-	argonv1connect.MachineServiceSuspendMachineProcedure:       {kind: catalog.KindMachine, title: "Suspend machine %s"},
-	argonv1connect.ApplyServiceApplyProcedure:                  {title: "Apply manifests", interruptible: true},
-	argonv1connect.ClusterServiceBackupClusterProcedure:        {kind: catalog.KindCluster, title: "Back up the catalog", interruptible: true},
-	argonv1connect.TaskServiceCreateUploadProcedure:            {kind: catalog.KindImage, title: "Upload image %s", interruptible: true},
-	argonv1connect.SnapshotServiceCreateSnapshotProcedure:      {kind: catalog.KindVolume, title: "Take a snapshot of %s"},
+	argonv1connect.ImageServiceImportImageProcedure:   {kind: catalog.KindImage, title: "Import image %s", interruptible: true},
+	argonv1connect.VolumeServiceImportVolumeProcedure: {kind: catalog.KindVolume, title: "Import volume %s", interruptible: true},
+	argonv1connect.VolumeServiceCloneVolumeProcedure:  {kind: catalog.KindVolume, title: "Clone volume %s", interruptible: true},
+	argonv1connect.VolumeServiceExportVolumeProcedure: {kind: catalog.KindVolume, title: "Export volume %s", interruptible: true},
+	argonv1connect.MachineServiceImportMachineProcedure: {
+		kind: catalog.KindMachine, title: "Import machine %s", interruptible: true,
+	},
+	argonv1connect.MachineServiceCreateMachineFromUrlProcedure: {
+		kind: catalog.KindMachine, title: "Create machine %s from a URL", interruptible: true,
+	},
+	argonv1connect.MachineServiceExportMachineProcedure: {
+		kind: catalog.KindMachine, title: "Export machine %s", interruptible: true,
+	},
+	argonv1connect.MachineServiceCopyMachineProcedure:       {kind: catalog.KindMachine, title: "Clone machine %s", interruptible: true},
+	argonv1connect.MachineServiceCheckpointMachineProcedure: {kind: catalog.KindMachine, title: "Checkpoint machine %s"},
+	argonv1connect.MachineServiceSuspendMachineProcedure:    {kind: catalog.KindMachine, title: "Suspend machine %s"},
+	argonv1connect.ApplyServiceApplyProcedure:               {title: "Apply manifests", interruptible: true},
+	argonv1connect.ClusterServiceBackupClusterProcedure: {
+		kind: catalog.KindCluster, title: "Back up the catalog", interruptible: true,
+	},
+	argonv1connect.TaskServiceCreateUploadProcedure:       {kind: catalog.KindImage, title: "Upload image %s", interruptible: true},
+	argonv1connect.SnapshotServiceCreateSnapshotProcedure: {kind: catalog.KindVolume, title: "Take a snapshot of %s"},
 
-	argonv1connect.MachineServiceCreateMachineProcedure:  {kind: catalog.KindMachine, title: "Create machine %s", begin: beginStart, track: trackStart},
-	argonv1connect.MachineServiceCloneMachineProcedure:   {kind: catalog.KindMachine, title: "Create machine %s from a checkpoint", begin: beginStart, track: trackStart},
-	argonv1connect.MachineServiceStartMachineProcedure:   {kind: catalog.KindMachine, title: "Start machine %s", begin: beginStart, track: trackStart},
-	argonv1connect.MachineServiceResumeMachineProcedure:  {kind: catalog.KindMachine, title: "Resume machine %s", begin: beginStart, track: trackStart},
-	argonv1connect.MachineServiceRestartMachineProcedure: {kind: catalog.KindMachine, title: "Restart machine %s", begin: beginStart, track: trackStart},
-	argonv1connect.MachineServiceStopMachineProcedure:    {kind: catalog.KindMachine, title: "Stop machine %s", track: trackStop},
-	argonv1connect.MachineServiceMigrateMachineProcedure: {kind: catalog.KindMachine, title: "Live-migrate machine %s", begin: beginMigration, track: trackMigration, cancel: cancelMigration},
-	argonv1connect.AppServiceSetAppProcedure:             rollout("Update app %s"),
-	argonv1connect.AppServiceRollBackAppProcedure:        rollout("Roll back app %s"),
-	argonv1connect.AppServiceRestartAppProcedure:         rollout("Restart app %s"),
-	argonv1connect.VolumeServiceScrubVolumeProcedure:     {kind: catalog.KindVolume, title: "Scrub volume %s", begin: beginScrub, track: trackScrub},
-	argonv1connect.VolumeServiceFlattenVolumeProcedure:   {kind: catalog.KindVolume, title: "Flatten volume %s", track: trackFlatten},
-	argonv1connect.VolumeServiceSetVolumeProcedure:       {kind: catalog.KindVolume, title: "Move volume %s", begin: beginMove, track: trackMove, cancel: cancelMove},
-	argonv1connect.SnapshotServiceRollBackProcedure:      {kind: catalog.KindVolume, title: "Roll back volume %s", track: trackRollback},
-	argonv1connect.ServerServiceDrainServerProcedure:     {kind: catalog.KindServer, title: "Drain server %s", begin: beginDrain, track: trackDrain, cancel: cancelDrain},
-	argonv1connect.ClusterServiceRunBalanceProcedure:     {kind: catalog.KindCluster, title: "Rebalance the cluster", begin: beginRebalance, track: trackRebalance, cancel: cancelRebalance},
-	argonv1connect.ClusterServiceRotateCaProcedure:       {kind: catalog.KindCluster, title: "Rotate the cluster CA", track: trackCARotation},
-	argonv1connect.SecretServiceRotateSecretKeyProcedure: {kind: catalog.KindCluster, title: "Rotate the secret encryption key", track: trackKeyRotation},
+	argonv1connect.MachineServiceCreateMachineProcedure: {
+		kind: catalog.KindMachine, title: "Create machine %s", begin: beginStart, track: trackStart,
+	},
+	argonv1connect.MachineServiceCloneMachineProcedure: {
+		kind: catalog.KindMachine, title: "Create machine %s from a checkpoint", begin: beginStart, track: trackStart,
+	},
+	argonv1connect.MachineServiceStartMachineProcedure: {
+		kind: catalog.KindMachine, title: "Start machine %s", begin: beginStart, track: trackStart,
+	},
+	argonv1connect.MachineServiceResumeMachineProcedure: {
+		kind: catalog.KindMachine, title: "Resume machine %s", begin: beginStart, track: trackStart,
+	},
+	argonv1connect.MachineServiceRestartMachineProcedure: {
+		kind: catalog.KindMachine, title: "Restart machine %s", begin: beginStart, track: trackStart,
+	},
+	argonv1connect.MachineServiceStopMachineProcedure: {kind: catalog.KindMachine, title: "Stop machine %s", track: trackStop},
+	argonv1connect.MachineServiceMigrateMachineProcedure: {
+		kind: catalog.KindMachine, title: "Live-migrate machine %s", begin: beginMigration, track: trackMigration,
+		cancel: cancelMigration,
+	},
+	argonv1connect.AppServiceSetAppProcedure:      rollout("Update app %s"),
+	argonv1connect.AppServiceRollBackAppProcedure: rollout("Roll back app %s"),
+	argonv1connect.AppServiceRestartAppProcedure:  rollout("Restart app %s"),
+	argonv1connect.VolumeServiceScrubVolumeProcedure: {
+		kind: catalog.KindVolume, title: "Scrub volume %s", begin: beginScrub, track: trackScrub,
+	},
+	argonv1connect.VolumeServiceFlattenVolumeProcedure: {kind: catalog.KindVolume, title: "Flatten volume %s", track: trackFlatten},
+	argonv1connect.VolumeServiceSetVolumeProcedure: {
+		kind: catalog.KindVolume, title: "Move volume %s", begin: beginMove, track: trackMove, cancel: cancelMove,
+	},
+	argonv1connect.SnapshotServiceRollBackProcedure: {kind: catalog.KindVolume, title: "Roll back volume %s", track: trackRollback},
+	argonv1connect.ServerServiceDrainServerProcedure: {
+		kind: catalog.KindServer, title: "Drain server %s", begin: beginDrain, track: trackDrain, cancel: cancelDrain,
+	},
+	argonv1connect.ClusterServiceRunBalanceProcedure: {
+		kind: catalog.KindCluster, title: "Rebalance the cluster", begin: beginRebalance, track: trackRebalance,
+		cancel: cancelRebalance,
+	},
+	argonv1connect.ClusterServiceRotateCaProcedure: {
+		kind: catalog.KindCluster, title: "Rotate the cluster CA", track: trackCARotation,
+	},
+	argonv1connect.SecretServiceRotateSecretKeyProcedure: {
+		kind: catalog.KindCluster, title: "Rotate the secret encryption key", track: trackKeyRotation,
+	},
 }
 
 // Observes reports whether calls of a procedure must be passed to Recorder.Observe.

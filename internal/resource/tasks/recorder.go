@@ -190,7 +190,8 @@ func startedTasks(st *catalog.State, draft *argonv1.Task, response any) (tasks [
 // isTracked reports whether a running task already follows the same work as t.
 func isTracked(st *catalog.State, t *argonv1.Task) bool {
 	for o := range st.Tasks.Values() {
-		if o.GetState() == running && o.GetSubjectId() == t.GetSubjectId() && o.GetProcedure() == t.GetProcedure() && o.GetAttempt() == t.GetAttempt() {
+		if o.GetState() == running && o.GetSubjectId() == t.GetSubjectId() && o.GetProcedure() == t.GetProcedure() &&
+			o.GetAttempt() == t.GetAttempt() {
 			return true
 		}
 	}

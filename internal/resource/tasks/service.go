@@ -30,7 +30,8 @@ func (s Service) ListTasks(ctx context.Context, req *argonv1.ListTasksRequest) (
 	rights := resource.RightsOf(ctx, st)
 	project, named := resource.RequestedProject(ctx)
 	list, next, err := resource.Page(req, resource.FromSlice(slices.Collect(st.Tasks.Values()), newestFirst), func(t *argonv1.Task) bool {
-		return Readable(st, rights, t) && (!named || ownerOf(t) == record.ProjectName(project)) && resource.MatchesAny(t.GetState(), req.GetStates())
+		return Readable(st, rights, t) && (!named || ownerOf(t) == record.ProjectName(project)) &&
+			resource.MatchesAny(t.GetState(), req.GetStates())
 	})
 	if err != nil {
 		return nil, err
@@ -72,7 +73,8 @@ func (s Service) CancelTask(ctx context.Context, req *argonv1.CancelTaskRequest)
 		return nil, err
 	}
 	if needs := s.Recorder.permission(t.GetProcedure()); !resource.RightsOf(ctx, st).Permits(needs, t.GetMeta().GetProject()) {
-		return nil, resource.Errorf(resource.ReasonNotAllowed, "canceling task %s requires the %s role", req.GetName(), record.FormatEnum(needs.GetRole()))
+		return nil, resource.Errorf(resource.ReasonNotAllowed, "canceling task %s requires the %s role",
+			req.GetName(), record.FormatEnum(needs.GetRole()))
 	}
 	bounded, cancel := s.Env.Store.WithTimeout(ctx)
 	defer cancel()

@@ -64,7 +64,8 @@ func (s Service) CreateUpload(ctx context.Context, req *argonv1.CreateUploadRequ
 func (s Service) startUpload(ctx context.Context, stream *uploadStream, abort func()) error {
 	t := stream.call.snapshot()
 	name := t.GetMeta().GetName()
-	if err := s.Recorder.addUpload(name, &upload{user: uploader(ctx, s.Env), project: resource.ProjectFrom(ctx), pipe: stream.pipe}); err != nil {
+	if err := s.Recorder.addUpload(name,
+		&upload{user: uploader(ctx, s.Env), project: resource.ProjectFrom(ctx), pipe: stream.pipe}); err != nil {
 		return err
 	}
 	started := s.Recorder.spawn(t, func(lifetime context.Context) {
@@ -116,7 +117,9 @@ func (s Service) endedUpload(ctx context.Context, name string) (uint64, error) {
 	case t.GetState() == succeeded:
 		return strconv.ParseUint(t.GetAttempt(), 10, 64)
 	case t.GetState() == running && t.GetRunner().GetServerId() != s.Env.ServerID:
-		return 0, resource.Errorf(resource.ReasonUnsuitable, "upload %s is on server %s: continue it there, or start again", name, resource.ServerName(st, t.GetRunner().GetServerId()))
+		return 0, resource.Errorf(resource.ReasonUnsuitable,
+			"upload %s is on server %s: continue it there, or start again",
+			name, resource.ServerName(st, t.GetRunner().GetServerId()))
 	}
 	return 0, resource.Errorf(resource.ReasonNotRunning, "upload %s has ended: %s", name, cmp.Or(t.GetResult(), "the daemon restarted"))
 }
@@ -131,7 +134,9 @@ func (r *Recorder) addUpload(name string, u *upload) error {
 		}
 	}
 	if own >= maxUploadsPerUser || len(r.uploads) >= maxUploads {
-		return resource.Errorf(resource.ReasonTooMany, "too many uploads in progress (at most %d per user and %d per server): finish or cancel an upload first", maxUploadsPerUser, maxUploads)
+		return resource.Errorf(resource.ReasonTooMany,
+			"too many uploads in progress (at most %d per user and %d per server): finish or cancel an upload first",
+			maxUploadsPerUser, maxUploads)
 	}
 	r.uploads[name] = u
 	return nil

@@ -18,7 +18,9 @@ import (
 type Service struct{ *resource.Env }
 
 // GetWorkloadMetrics returns the history of a machine, an instance or an app.
-func (p Service) GetWorkloadMetrics(ctx context.Context, req *argonv1.GetWorkloadMetricsRequest) (*argonv1.GetWorkloadMetricsResponse, error) {
+func (p Service) GetWorkloadMetrics(
+	ctx context.Context, req *argonv1.GetWorkloadMetricsRequest,
+) (*argonv1.GetWorkloadMetricsResponse, error) {
 	st, err := p.CurrentState(ctx)
 	if err != nil {
 		return nil, err
@@ -51,7 +53,9 @@ func (p Service) GetServerMetrics(ctx context.Context, req *argonv1.GetServerMet
 	return &argonv1.GetServerMetricsResponse{Samples: samples, Step: step}, nil
 }
 
-func (p Service) query(ctx context.Context, id string, requested *durationpb.Duration) (samples []*argonv1.Sample, step *durationpb.Duration, err error) {
+func (p Service) query(
+	ctx context.Context, id string, requested *durationpb.Duration,
+) (samples []*argonv1.Sample, step *durationpb.Duration, err error) {
 	span := cmp.Or(requested.AsDuration(), history.FineRange)
 	if span < 0 || span > history.CoarseRange {
 		return nil, nil, resource.Invalidf("invalid range %v (want a positive duration of at most 24h)", span)
@@ -78,7 +82,9 @@ func (p Service) PushSamples(ctx context.Context, req *argonv1.PushSamplesReques
 		}
 	}
 	if rejected > 0 {
-		return nil, resource.Errorf(resource.ReasonNotAllowed, "rejected %d series: server %s may report only itself and its workloads", rejected, resource.ServerName(st, serverID))
+		return nil, resource.Errorf(resource.ReasonNotAllowed,
+			"rejected %d series: server %s may report only itself and its workloads",
+			rejected, resource.ServerName(st, serverID))
 	}
 	return &argonv1.PushSamplesResponse{}, nil
 }

@@ -35,7 +35,8 @@ func checkVolumeSize(name string, size uint64, from cloneSource) (uint64, error)
 	case size%resource.MiB != 0:
 		return 0, resource.Invalidf("volume %s: size of %d bytes is not a multiple of 1 MiB", name, size)
 	case size > volume.MaxSize:
-		return 0, resource.Invalidf("volume %s: size %s exceeds the maximum of %s", name, humanize.IBytes(size), humanize.IBytes(volume.MaxSize))
+		return 0, resource.Invalidf("volume %s: size %s exceeds the maximum of %s",
+			name, humanize.IBytes(size), humanize.IBytes(volume.MaxSize))
 	}
 	return size, nil
 }
@@ -60,17 +61,24 @@ func CheckFree(st *catalog.State, v *argonv1.Volume, what string) error {
 	if m := MachineUsing(st, v); m != nil {
 		other := m.GetMeta().GetName()
 		if record.IsFileServer(m.GetSpec()) {
-			return resource.Errorf(resource.ReasonInUse, "%s: %s holds the files of share %s", what, resource.Object{Kind: "volume", Name: name}, other)
+			return resource.Errorf(resource.ReasonInUse, "%s: %s holds the files of share %s",
+				what, resource.Object{Kind: "volume", Name: name}, other)
 		}
 		if record.IsContainer(m) {
-			return resource.Errorf(resource.ReasonInUse, "%s: %s is used by %s: remove the app first, or update it without the volume", what, resource.Object{Kind: "volume", Name: name}, DescribeOwner(m))
+			return resource.Errorf(resource.ReasonInUse,
+				"%s: %s is used by %s: remove the app first, or update it without the volume",
+				what, resource.Object{Kind: "volume", Name: name}, DescribeOwner(m))
 		}
 		if slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()) {
-			return resource.Errorf(resource.ReasonInUse, "%s: %s is being detached, and the guest of machine %s has not released it yet", what, resource.Object{Kind: "volume", Name: name}, other).
+			return resource.Errorf(resource.ReasonInUse,
+				"%s: %s is being detached, and the guest of machine %s has not released it yet",
+				what, resource.Object{Kind: "volume", Name: name}, other).
 				Suggest(resource.Remedy(resource.ActionShow, "machine", other))
 		}
-		return resource.Errorf(resource.ReasonInUse, "%s: %s is a disk of machine %s", what, resource.Object{Kind: "volume", Name: name}, other).
-			Suggest(resource.RemedyWith(resource.ActionDetachVolume, "machine", other, name), resource.Remedy(resource.ActionRemoveKeepingVolumes, "machine", other))
+		return resource.Errorf(resource.ReasonInUse, "%s: %s is a disk of machine %s",
+			what, resource.Object{Kind: "volume", Name: name}, other).
+			Suggest(resource.RemedyWith(resource.ActionDetachVolume, "machine", other, name),
+				resource.Remedy(resource.ActionRemoveKeepingVolumes, "machine", other))
 	}
 	return cmp.Or(CheckNotInternal(st, v, what), checkNotReserved(st, v, what))
 }
@@ -91,10 +99,13 @@ func checkNotReserved(st *catalog.State, v *argonv1.Volume, what string) error {
 // memory, or if a restore job has yet to hand it over.
 func CheckNotInternal(st *catalog.State, v *argonv1.Volume, what string) error {
 	if id := v.GetBackupJobId(); id != "" {
-		return resource.Errorf(resource.ReasonInUse, "%s: %s belongs to restore job %s: wait for the job, or cancel it", what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, id)
+		return resource.Errorf(resource.ReasonInUse, "%s: %s belongs to restore job %s: wait for the job, or cancel it",
+			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, id)
 	}
 	if id := v.GetCheckpointId(); id != "" {
-		return resource.Errorf(resource.ReasonInUse, "%s: %s holds the memory of checkpoint %s and is removed with it", what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, cmp.Or(st.Checkpoints.Get(id).GetMeta().GetName(), id))
+		return resource.Errorf(resource.ReasonInUse, "%s: %s holds the memory of checkpoint %s and is removed with it",
+			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()},
+			cmp.Or(st.Checkpoints.Get(id).GetMeta().GetName(), id))
 	}
 	return nil
 }
@@ -105,7 +116,9 @@ func checkRestored(v *argonv1.Volume, what string) error {
 		return nil
 	}
 	name := v.GetMeta().GetName()
-	return resource.Errorf(resource.ReasonBusy, "%s: %s is still being restored from a backup: wait for the restore to finish", what, resource.Object{Kind: "volume", Name: name}).
+	return resource.Errorf(resource.ReasonBusy,
+		"%s: %s is still being restored from a backup: wait for the restore to finish",
+		what, resource.Object{Kind: "volume", Name: name}).
 		Suggest(resource.Remedy(resource.ActionShow, "volume", name))
 }
 
@@ -115,7 +128,10 @@ func CheckUnused(st *catalog.State, v *argonv1.Volume, what string) error {
 		return err
 	}
 	if resource.IsConnected(st, v) {
-		return resource.Errorf(resource.ReasonInUse, "%s: %s is in use by a connected client, an export or an import on server %s: end that use first", what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, resource.ServerName(st, v.GetAttachment().GetServerId()))
+		return resource.Errorf(resource.ReasonInUse,
+			"%s: %s is in use by a connected client, an export or an import on server %s: end that use first",
+			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()},
+			resource.ServerName(st, v.GetAttachment().GetServerId()))
 	}
 	return nil
 }
@@ -125,12 +141,19 @@ func CheckUnused(st *catalog.State, v *argonv1.Volume, what string) error {
 func CheckIdle(st *catalog.State, v *argonv1.Volume, what string) error {
 	if m := MachineUsing(st, v); m != nil && (record.Active(m) || record.ToSuspend(m)) {
 		if record.IsFileServer(m.GetSpec()) {
-			return resource.Errorf(resource.ReasonRunning, "%s: %s is serving volume %s: to restore files, create another share from a snapshot", what, DescribeOwner(m), v.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonRunning,
+				"%s: %s is serving volume %s: to restore files, create another share from a snapshot",
+				what, DescribeOwner(m), v.GetMeta().GetName())
 		}
-		return resource.Errorf(resource.ReasonRunning, "%s: %s uses volume %s and is running, starting or suspended: stop it first", what, DescribeOwner(m), v.GetMeta().GetName())
+		return resource.Errorf(resource.ReasonRunning,
+			"%s: %s uses volume %s and is running, starting or suspended: stop it first",
+			what, DescribeOwner(m), v.GetMeta().GetName())
 	}
 	if resource.IsConnected(st, v) {
-		return resource.Errorf(resource.ReasonInUse, "%s: %s is in use by a connected client, an export or an import on server %s: end that use first", what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, resource.ServerName(st, v.GetAttachment().GetServerId()))
+		return resource.Errorf(resource.ReasonInUse,
+			"%s: %s is in use by a connected client, an export or an import on server %s: end that use first",
+			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()},
+			resource.ServerName(st, v.GetAttachment().GetServerId()))
 	}
 	return nil
 }

@@ -39,7 +39,8 @@ func (s Service) CloneVolume(ctx context.Context, req *argonv1.CloneVolumeReques
 			st = WithSnapshotKept(st, source, snapshot)
 		}
 		clone, err = PlanCreate(s.Env, st, txn, CreateOptions{
-			Name: req.GetClone(), Replicas: source.GetDesiredReplicas(), Parent: req.GetName(), Snapshot: snapshot, Flatten: !req.GetLinked(),
+			Name: req.GetClone(), Replicas: source.GetDesiredReplicas(), Parent: req.GetName(), Snapshot: snapshot,
+			Flatten: !req.GetLinked(),
 		})
 		return err
 	})
@@ -68,7 +69,8 @@ func rename(st *catalog.State, v *argonv1.Volume, to string) error {
 		return nil
 	}
 	what := "rename volume " + name
-	if err := cmp.Or(checkNewName(st, to), CheckNotInternal(st, v, what), resource.CheckRenamable(st, catalog.KindVolume, v.GetMeta())); err != nil {
+	if err := cmp.Or(checkNewName(st, to), CheckNotInternal(st, v, what),
+		resource.CheckRenamable(st, catalog.KindVolume, v.GetMeta())); err != nil {
 		return err
 	}
 	if record.IsContainer(MachineUsing(st, v)) {

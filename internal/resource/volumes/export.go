@@ -69,7 +69,8 @@ func (s Service) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequ
 	}
 	err = export(ctx, s.Env, what, to)
 	if errors.Is(err, fs.ErrClosed) && !record.External(what.volume) {
-		return resource.Errorf(resource.ReasonUnavailable, "volume %s: the replica that was being exported has been moved or removed: try again", req.GetVolume())
+		return resource.Errorf(resource.ReasonUnavailable,
+			"volume %s: the replica that was being exported has been moved or removed: try again", req.GetVolume())
 	}
 	if errors.Is(err, volume.ErrDamaged) {
 		return resource.Errorf(resource.ReasonDamaged, "%w", err).
@@ -109,7 +110,8 @@ func planExport(ctx context.Context, env *resource.Env, m *argonv1.ExportVolumeR
 			return exportPlan{}, err
 		}
 		if what.base.GetId() >= s.GetId() {
-			return exportPlan{}, resource.Invalidf("volume %s: snapshot %s was not taken before snapshot %s", m.GetVolume(), m.GetSince(), s.GetName())
+			return exportPlan{}, resource.Invalidf("volume %s: snapshot %s was not taken before snapshot %s",
+				m.GetVolume(), m.GetSince(), s.GetName())
 		}
 	}
 	if record.External(v) {
@@ -130,7 +132,9 @@ func planExport(ctx context.Context, env *resource.Env, m *argonv1.ExportVolumeR
 		}
 	}
 	if len(what.servers) == 0 {
-		return exportPlan{}, resource.Errorf(resource.ReasonUnavailable, "%s is only on server %s, which is down: start it", resource.Object{Kind: "snapshot", Name: m.GetVolume() + "/" + s.GetName()}, strings.Join(away, ", "))
+		return exportPlan{}, resource.Errorf(resource.ReasonUnavailable,
+			"%s is only on server %s, which is down: start it",
+			resource.Object{Kind: "snapshot", Name: m.GetVolume() + "/" + s.GetName()}, strings.Join(away, ", "))
 	}
 	return what, nil
 }
@@ -167,7 +171,8 @@ func openSnapshot(ctx context.Context, env *resource.Env, e exportPlan) (resourc
 			return view, nil
 		}
 	}
-	return nil, resource.Errorf(resource.ReasonUnavailable, "%s of volume %s is no longer on this server: try again", resource.Object{Kind: "snapshot", Name: e.snapshot.GetName()}, e.volume.GetMeta().GetName())
+	return nil, resource.Errorf(resource.ReasonUnavailable, "%s of volume %s is no longer on this server: try again",
+		resource.Object{Kind: "snapshot", Name: e.snapshot.GetName()}, e.volume.GetMeta().GetName())
 }
 
 // export streams the snapshot from a local replica.
@@ -208,7 +213,10 @@ func export(ctx context.Context, env *resource.Env, e exportPlan, to exportStrea
 
 // exportQCOW2 builds the qcow2 file locally before sending it, because the format is not written
 // sequentially.
-func exportQCOW2(ctx context.Context, env *resource.Env, view resource.SnapshotView, size int64, to exportStream, progress *exportProgress) error {
+func exportQCOW2(
+	ctx context.Context, env *resource.Env, view resource.SnapshotView, size int64, to exportStream,
+	progress *exportProgress,
+) error {
 	fill := func(f *os.File) error {
 		return stream.Walk(ctx, view, size, 0, fileSink{f}, func(done int64) { progress.report("reading", done, size) })
 	}

@@ -45,7 +45,9 @@ func (s Service) ImportVolume(ctx context.Context, from importVolumeStream) erro
 		return err
 	}
 	if st.Servers.Get(s.Env.ServerID).GetWitness() {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and stores no data: import on another server", resource.Object{Kind: "server", Name: resource.ServerName(st, s.Env.ServerID)})
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s is a witness and stores no data: import on another server",
+			resource.Object{Kind: "server", Name: resource.ServerName(st, s.Env.ServerID)})
 	}
 	end, err := s.Env.BeginImport(ctx)
 	if err != nil {
@@ -53,7 +55,9 @@ func (s Service) ImportVolume(ctx context.Context, from importVolumeStream) erro
 	}
 	defer end()
 	i := &importer{Env: s.Env, freezer: s.Freezer, header: header, progress: resource.ThrottleProgress(func(g image.Progress) error {
-		return from.Send(&argonv1.ImportVolumeResponse{Progress: &argonv1.Progress{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)}})
+		return from.Send(&argonv1.ImportVolumeResponse{
+			Progress: &argonv1.Progress{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)},
+		})
 	})}
 	data := bufio.NewReaderSize(&resource.UploadReader[argonv1.ImportVolumeRequest_Header, *argonv1.ImportVolumeRequest]{Receive: from.Receive}, 64<<10)
 	head, err := data.Peek(8)
@@ -108,7 +112,9 @@ func (i *importer) importImage(ctx context.Context, data io.Reader) (*argonv1.Vo
 	}
 	i.summary = "imported from a " + string(given.Format) + " file"
 	size := RoundUpMiB(uint64(disks[0]))
-	return i.createAndFill(ctx, size, func(ctx context.Context, c resource.Connection) error { return given.Fill(ctx, c.URI(), i.progress) })
+	return i.createAndFill(ctx, size, func(ctx context.Context, c resource.Connection) error {
+		return given.Fill(ctx, c.URI(), i.progress)
+	})
 }
 
 func (i *importer) checkNameAvailable(ctx context.Context) error {
@@ -117,14 +123,17 @@ func (i *importer) checkNameAvailable(ctx context.Context) error {
 		return err
 	}
 	if _, ok := resource.ByName(&st.Volumes, i.header.GetName()); ok {
-		return resource.Errorf(resource.ReasonExists, "already exists: choose another name (an existing volume accepts only an incremental stream based on its newest snapshot)")
+		return resource.Errorf(resource.ReasonExists,
+			"already exists: choose another name (an existing volume accepts only an incremental stream based on its newest snapshot)")
 	}
 	return nil
 }
 
 // createAndFill creates a volume and calls write to fill it. Nothing else can use the volume until
 // write has returned. On failure, the volume is removed.
-func (i *importer) createAndFill(ctx context.Context, size uint64, write func(context.Context, resource.Connection) error) (*argonv1.Volume, error) {
+func (i *importer) createAndFill(
+	ctx context.Context, size uint64, write func(context.Context, resource.Connection) error,
+) (*argonv1.Volume, error) {
 	run, err := CurrentDaemonRun(ctx, i.Env)
 	if err != nil {
 		return nil, err
@@ -266,7 +275,9 @@ func isOrigin(v *argonv1.Volume, s *argonv1.Snapshot, volumeID string, p stream.
 
 // applyIncremental applies an incremental stream. The stream's base must be the volume's newest
 // snapshot, and the volume must be unmodified since then.
-func (i *importer) applyIncremental(ctx context.Context, h stream.Header, apply func(context.Context, resource.Connection) error) (*argonv1.Volume, error) {
+func (i *importer) applyIncremental(
+	ctx context.Context, h stream.Header, apply func(context.Context, resource.Connection) error,
+) (*argonv1.Volume, error) {
 	name := i.header.GetName()
 	baseName := resource.SnapshotOf(resource.Object{Kind: catalog.KindVolume, Name: name}, h.Base.Name)
 	ctx = resource.Pin(ctx, baseName.Kind, &argonv1.Meta{Name: baseName.Name})
@@ -276,7 +287,9 @@ func (i *importer) applyIncremental(ctx context.Context, h stream.Header, apply 
 	}
 	v, ok := resource.ByName(&st.Volumes, name)
 	if !ok {
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "incremental stream is based on %s: import that snapshot first", resource.Object{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
+		return nil, resource.Errorf(resource.ReasonUnsuitable,
+			"incremental stream is based on %s: import that snapshot first",
+			resource.Object{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
 	}
 	ctx = resource.Pin(ctx, catalog.KindVolume, v.GetMeta())
 	if !driver.Satisfies(v, i.header.GetStorage()) {
@@ -326,9 +339,12 @@ func incrementalBase(st *catalog.State, v *argonv1.Volume, h stream.Header) (*ar
 	}
 	switch {
 	case newest == nil || !isOrigin(v, newest, h.VolumeID, h.Base):
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "incremental stream is based on %s, which is not the volume's newest snapshot", resource.Object{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
+		return nil, resource.Errorf(resource.ReasonUnsuitable,
+			"incremental stream is based on %s, which is not the volume's newest snapshot",
+			resource.Object{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
 	case !record.Taken(newest) || newest.GetRemoving():
-		return nil, resource.Errorf(resource.ReasonBusy, "%s is still being taken or removed: try again", resource.Object{Kind: "snapshot", Name: newest.GetName()})
+		return nil, resource.Errorf(resource.ReasonBusy, "%s is still being taken or removed: try again",
+			resource.Object{Kind: "snapshot", Name: newest.GetName()})
 	case snapshotOf(v, h.Snapshot.Name) != nil:
 		return nil, resource.Errorf(resource.ReasonExists, "%s already exists", resource.Object{Kind: "snapshot", Name: h.Snapshot.Name})
 	}
@@ -338,7 +354,9 @@ func incrementalBase(st *catalog.State, v *argonv1.Volume, h stream.Header) (*ar
 // CheckImportComplete returns an error if the volume's import is in progress or was interrupted.
 func CheckImportComplete(v *argonv1.Volume) error {
 	if v.GetTemporaryFor() != nil {
-		return resource.Errorf(resource.ReasonBusy, "%s is still being imported; if the import was interrupted, remove the volume", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
+		return resource.Errorf(resource.ReasonBusy,
+			"%s is still being imported; if the import was interrupted, remove the volume",
+			resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
 	}
 	return nil
 }
@@ -371,7 +389,9 @@ func (i *importer) checkUnmodified(ctx context.Context, base *argonv1.Snapshot) 
 		return err
 	}
 	if differs {
-		return resource.Errorf(resource.ReasonUnsuitable, "the volume was modified after %s, and must be rolled back before the import", resource.Object{Kind: "snapshot", Name: base.GetName()}).
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"the volume was modified after %s, and must be rolled back before the import",
+			resource.Object{Kind: "snapshot", Name: base.GetName()}).
 			Suggest(resource.RemedyWith(resource.ActionRollBack, "volume", name, base.GetName()))
 	}
 	return nil

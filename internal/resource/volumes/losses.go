@@ -41,7 +41,8 @@ func MachineLosses(st *catalog.State, m *argonv1.Machine) []string {
 func checkpointLosses(checkpoints []*argonv1.Checkpoint) (losses []string) {
 	for _, c := range checkpoints {
 		switch {
-		case c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_FAILED || c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_REMOVING:
+		case c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_FAILED ||
+			c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_REMOVING:
 		case record.ForSuspend(c):
 			losses = append(losses, "the saved memory of the suspended machine")
 		default:

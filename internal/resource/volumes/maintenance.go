@@ -46,7 +46,8 @@ func (s Service) ResizeVolume(ctx context.Context, req *argonv1.ResizeVolumeRequ
 	}
 	v := st.Volumes.Get(id)
 	if v == nil || v.GetRemoving() {
-		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed during the resize", resource.Object{Kind: "volume", Name: req.GetName()})
+		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed during the resize",
+			resource.Object{Kind: "volume", Name: req.GetName()})
 	}
 	if err := awaitOnlineResize(ctx, s.Env, v); err != nil {
 		return nil, err
@@ -62,7 +63,8 @@ func checkGrowth(v *argonv1.Volume, size uint64) error {
 			name, humanize.IBytes(v.GetSizeBytes()), humanize.IBytes(size))
 	}
 	if size < v.GetDesiredSizeBytes() {
-		return resource.Errorf(resource.ReasonBusy, "%s is already being resized to %s: specify at least that size", resource.Object{Kind: "volume", Name: name}, humanize.IBytes(v.GetDesiredSizeBytes()))
+		return resource.Errorf(resource.ReasonBusy, "%s is already being resized to %s: specify at least that size",
+			resource.Object{Kind: "volume", Name: name}, humanize.IBytes(v.GetDesiredSizeBytes()))
 	}
 	_, err := checkVolumeSize(name, size, cloneSource{})
 	return err
@@ -73,7 +75,10 @@ func checkGrowth(v *argonv1.Volume, size uint64) error {
 func CheckFileSizeLimit(st *catalog.State, v *argonv1.Volume, size uint64) error {
 	for _, id := range record.ReplicaServers(v) {
 		if s := st.Servers.Get(id); !placement.CanHold(s, size) {
-			return resource.Errorf(resource.ReasonUnsuitable, "cannot resize %s to %s: the file system of replica server %s limits a volume to %s", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, humanize.IBytes(size), s.GetMeta().GetName(), humanize.IBytes(s.GetCapacity().GetLargestFileBytes()))
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"cannot resize %s to %s: the file system of replica server %s limits a volume to %s",
+				resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, humanize.IBytes(size),
+				s.GetMeta().GetName(), humanize.IBytes(s.GetCapacity().GetLargestFileBytes()))
 		}
 	}
 	return nil
@@ -84,7 +89,9 @@ func CheckFileSizeLimit(st *catalog.State, v *argonv1.Volume, size uint64) error
 func (s Service) FlattenVolume(ctx context.Context, req *argonv1.FlattenVolumeRequest) (*argonv1.FlattenVolumeResponse, error) {
 	view, err := s.updateVolume(ctx, req, func(_ *catalog.State, v *argonv1.Volume) error {
 		if v.GetBase() == nil {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s has no base: it does not depend on an image or another volume, so there is nothing to flatten", resource.Object{Kind: "volume", Name: req.GetName()})
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s has no base: it does not depend on an image or another volume, so there is nothing to flatten",
+				resource.Object{Kind: "volume", Name: req.GetName()})
 		}
 		v.Base.Flattening = true
 		return nil
@@ -122,7 +129,9 @@ func (s Service) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeReques
 }
 
 // updateVolume changes a volume's record and returns the updated volume as the API presents it.
-func (s Service) updateVolume(ctx context.Context, req resource.RecordRequest, change func(*catalog.State, *argonv1.Volume) error) (*argonv1.VolumeView, error) {
+func (s Service) updateVolume(
+	ctx context.Context, req resource.RecordRequest, change func(*catalog.State, *argonv1.Volume) error,
+) (*argonv1.VolumeView, error) {
 	id, err := changeVolume(ctx, s.Env, req, change)
 	if err != nil {
 		return nil, err
@@ -138,13 +147,18 @@ func (s Service) updateVolume(ctx context.Context, req resource.RecordRequest, c
 }
 
 // changeVolume changes the record of a volume that is not being removed.
-func changeVolume(ctx context.Context, env *resource.Env, req resource.RecordRequest, change func(*catalog.State, *argonv1.Volume) error) (id string, err error) {
+func changeVolume(
+	ctx context.Context, env *resource.Env, req resource.RecordRequest, change func(*catalog.State, *argonv1.Volume) error,
+) (id string, err error) {
 	return changeVolumes(ctx, env, req, func(st *catalog.State, v *argonv1.Volume, _ Drafts) error { return change(st, v) })
 }
 
 // changeVolumes is like changeVolume, but change may also modify other volumes in the same
 // transaction.
-func changeVolumes(ctx context.Context, env *resource.Env, req resource.RecordRequest, change func(st *catalog.State, v *argonv1.Volume, others Drafts) error) (id string, err error) {
+func changeVolumes(
+	ctx context.Context, env *resource.Env, req resource.RecordRequest,
+	change func(st *catalog.State, v *argonv1.Volume, others Drafts) error,
+) (id string, err error) {
 	name := req.GetName()
 	err = env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		old, ok := resource.ByName(&st.Volumes, name)

@@ -80,7 +80,8 @@ func SetMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine,
 		}
 	}
 	if len(own) == 0 {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s has no replicated volume that was created with it", resource.Object{Kind: "machine", Name: name}).
+		return resource.Errorf(resource.ReasonUnsuitable, "%s has no replicated volume that was created with it",
+			resource.Object{Kind: "machine", Name: name}).
 			Suggest(resource.RemedyWith(resource.ActionUpdate, "volume", "", "replicas"))
 	}
 	changed := Drafts{}
@@ -106,7 +107,8 @@ func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App)
 		}
 	}
 	if len(changed) > maxVolumesPerChange {
-		return resource.Errorf(resource.ReasonTooMany, "%s: cannot change the replica count of %d volumes at once (limit %d); change some volumes individually first",
+		return resource.Errorf(resource.ReasonTooMany,
+			"%s: cannot change the replica count of %d volumes at once (limit %d); change some volumes individually first",
 			resource.Object{Kind: "app", Name: old.GetMeta().GetName()}, len(changed), maxVolumesPerChange).
 			Suggest(resource.RemedyWith(resource.ActionUpdate, "volume", "", "replicas"))
 	}

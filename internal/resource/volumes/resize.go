@@ -32,9 +32,13 @@ func awaitOnlineResize(ctx context.Context, env *resource.Env, v *argonv1.Volume
 	switch seen := sizeInGuest(st, v); {
 	case seen == nil:
 	case seen.GetSizeBytes() < v.GetSizeBytes():
-		return resource.Errorf(resource.ReasonTimeout, "%s has grown to %s, but %s does not have the new size after %v: repeat the resize to keep waiting", is, size, DescribeOwner(MachineUsing(st, v)), onlineResizeTimeout)
+		return resource.Errorf(resource.ReasonTimeout,
+			"%s has grown to %s, but %s does not have the new size after %v: repeat the resize to keep waiting",
+			is, size, DescribeOwner(MachineUsing(st, v)), onlineResizeTimeout)
 	case seen.GetError() != "":
-		return resource.Errorf(resource.ReasonInterrupted, "%s has grown to %s, but the online resize in %s failed: %s; fix the cause, then repeat the resize", is, size, DescribeOwner(MachineUsing(st, v)), seen.GetError())
+		return resource.Errorf(resource.ReasonInterrupted,
+			"%s has grown to %s, but the online resize in %s failed: %s; fix the cause, then repeat the resize",
+			is, size, DescribeOwner(MachineUsing(st, v)), seen.GetError())
 	}
 	return nil
 }

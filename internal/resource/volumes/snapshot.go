@@ -70,11 +70,13 @@ func checkSnapshotUsable(v *argonv1.Volume, s *argonv1.Snapshot) error {
 	name := v.GetMeta().GetName() + "/" + s.GetName()
 	switch {
 	case v.GetRemoving():
-		return resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
+		return resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed",
+			resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
 	case s.GetRemoving():
 		return resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", resource.Object{Kind: "snapshot", Name: name})
 	case record.ForBackup(s): // A clone would keep it, outside the project's quota.
-		return resource.Errorf(resource.ReasonInUse, "%s belongs to a backup: take another snapshot", resource.Object{Kind: "snapshot", Name: name})
+		return resource.Errorf(resource.ReasonInUse, "%s belongs to a backup: take another snapshot",
+			resource.Object{Kind: "snapshot", Name: name})
 	case !record.Taken(s):
 		return resource.Errorf(resource.ReasonBusy, "%s is still being taken: try again", resource.Object{Kind: "snapshot", Name: name})
 	}
@@ -133,7 +135,8 @@ func (s Snapshots) CreateSnapshot(ctx context.Context, req *argonv1.CreateSnapsh
 		}
 	}
 	if len(res.GetSnapshots()) < len(ids) {
-		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while it was being taken", resource.Object{Kind: "snapshot", Name: req.GetName()})
+		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while it was being taken",
+			resource.Object{Kind: "snapshot", Name: req.GetName()})
 	}
 	return res, nil
 }
@@ -156,7 +159,9 @@ func checkSnapshot(m *argonv1.CreateSnapshotRequest) error {
 // requestSnapshots atomically records a pending snapshot for each volume in the request. It returns
 // the snapshot IDs by volume ID. The last argument, if not nil, identifies a daemon process. The
 // snapshots are then temporary and belong to that process.
-func requestSnapshots(ctx context.Context, env *resource.Env, m *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (map[string]uint32, error) {
+func requestSnapshots(
+	ctx context.Context, env *resource.Env, m *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun,
+) (map[string]uint32, error) {
 	var ids map[string]uint32
 	err := env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		volumes, err := targetVolumes(st, txn, m.GetVolume(), m.GetMachine())
@@ -198,17 +203,21 @@ func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) er
 		return err
 	}
 	if snapshotOf(v, name) != nil {
-		return resource.Errorf(resource.ReasonExists, "%s already has a snapshot named %s: choose another name", resource.Object{Kind: "volume", Name: volume}, name)
+		return resource.Errorf(resource.ReasonExists, "%s already has a snapshot named %s: choose another name",
+			resource.Object{Kind: "volume", Name: volume}, name)
 	}
 	if err := checkAttachable(st, v, "snapshot "+name); err != nil {
 		return err
 	}
 	switch {
 	case v.GetRollbackTo() != 0:
-		return resource.Errorf(resource.ReasonBusy, "%s: volume %s is being rolled back; wait for the rollback to finish", resource.Object{Kind: "snapshot", Name: name}, volume).
+		return resource.Errorf(resource.ReasonBusy,
+			"%s: volume %s is being rolled back; wait for the rollback to finish",
+			resource.Object{Kind: "snapshot", Name: name}, volume).
 			Suggest(resource.Remedy(resource.ActionShow, "volume", volume))
 	case len(v.GetSnapshots()) >= MaxSnapshots:
-		return resource.Errorf(resource.ReasonTooMany, "%s has reached the limit of %d snapshots: remove some first", resource.Object{Kind: "volume", Name: volume}, MaxSnapshots)
+		return resource.Errorf(resource.ReasonTooMany, "%s has reached the limit of %d snapshots: remove some first",
+			resource.Object{Kind: "volume", Name: volume}, MaxSnapshots)
 	}
 	return nil
 }
@@ -219,13 +228,16 @@ func checkAttachable(st *catalog.State, v *argonv1.Volume, what string) error {
 	health, advice := apiview.VolumeHealth(st, v)
 	switch health {
 	case argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING:
-		return resource.Errorf(resource.ReasonBeingRemoved, "%s: %s is being removed", what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
+		return resource.Errorf(resource.ReasonBeingRemoved, "%s: %s is being removed", what,
+			resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
 	case argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE, argonv1.VolumeHealth_VOLUME_HEALTH_CREATING:
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: %s is %s: %s", what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, record.FormatEnum(health), advice.GetText()).
+		return resource.Errorf(resource.ReasonUnsuitable, "%s: %s is %s: %s", what,
+			resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, record.FormatEnum(health), advice.GetText()).
 			Suggest(advice.GetRemedies()...)
 	}
 	if !ReplicasSettled(st, v) && v.GetEpoch() == 0 {
-		return resource.Errorf(resource.ReasonBusy, "%s: %s is still being created: try again", what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
+		return resource.Errorf(resource.ReasonBusy, "%s: %s is still being created: try again",
+			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
 	}
 	return cmp.Or(CheckImportComplete(v), checkRestored(v, what), checkNotMoving(v, what))
 }
@@ -245,7 +257,9 @@ func AwaitSnapshots(ctx context.Context, env *resource.Env, ids map[string]uint3
 		return true
 	})
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		return nil, resource.Errorf(resource.ReasonUnavailable, "%s is pending and will be taken as soon as volume %s is available", resource.Object{Kind: "snapshot", Name: name}, waits).
+		return nil, resource.Errorf(resource.ReasonUnavailable,
+			"%s is pending and will be taken as soon as volume %s is available",
+			resource.Object{Kind: "snapshot", Name: name}, waits).
 			Suggest(resource.Remedy(resource.ActionShow, "volume", waits), resource.Remedy(resource.ActionRemove, "snapshot", name))
 	}
 	return st, err
@@ -363,7 +377,8 @@ func volumesWithSnapshot(st *catalog.State, txn *catalog.Txn, volume, machine, n
 	}
 	volumes = slices.DeleteFunc(volumes, func(v *argonv1.Volume) bool { return snapshotOf(v, name) == nil })
 	if len(volumes) == 0 {
-		return nil, resource.Errorf(resource.ReasonNotFound, "%s has no snapshot %q", resource.Object{Kind: "machine", Name: machine}, name).
+		return nil, resource.Errorf(resource.ReasonNotFound, "%s has no snapshot %q",
+			resource.Object{Kind: "machine", Name: machine}, name).
 			Suggest(resource.Remedy(resource.ActionListSnapshots, "machine", machine))
 	}
 	return volumes, nil
@@ -373,7 +388,9 @@ func planSnapshotRemoval(st *catalog.State, d Drafts, v *argonv1.Volume, name st
 	full := v.GetMeta().GetName() + "/" + name
 	s := snapshotOf(v, name)
 	if v.GetRollbackTo() == s.GetId() {
-		return nil, resource.Errorf(resource.ReasonBusy, "%s is the target of a rollback in progress: wait for the rollback to finish", resource.Object{Kind: "snapshot", Name: full})
+		return nil, resource.Errorf(resource.ReasonBusy,
+			"%s is the target of a rollback in progress: wait for the rollback to finish",
+			resource.Object{Kind: "snapshot", Name: full})
 	}
 	clones := lineage.Clones(st, v.GetMeta().GetId(), s.GetId())
 	switch {
@@ -381,7 +398,9 @@ func planSnapshotRemoval(st *catalog.State, d Drafts, v *argonv1.Volume, name st
 		next := d.of(v)
 		next.Snapshots = slices.DeleteFunc(next.Snapshots, func(o *argonv1.Snapshot) bool { return o.GetId() == s.GetId() })
 	case !detach:
-		return nil, resource.Errorf(resource.ReasonInUse, "%s based on %s: remove the clones first, or flatten them with --flatten", lineage.DescribeClones(clones), resource.Object{Kind: "snapshot", Name: full})
+		return nil, resource.Errorf(resource.ReasonInUse,
+			"%s based on %s: remove the clones first, or flatten them with --flatten",
+			lineage.DescribeClones(clones), resource.Object{Kind: "snapshot", Name: full})
 	default:
 		record.Snapshot(d.of(v), s.GetId()).Removing = true
 		d.Flatten(clones)
@@ -426,8 +445,11 @@ func (s Snapshots) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (
 			return err
 		}
 		for _, v := range volumes {
-			if has := func(v *argonv1.Volume) bool { return snapshotOf(v, req.GetName()) != nil }; !has(v) && slices.ContainsFunc(volumes, has) {
-				return resource.Errorf(resource.ReasonNotFound, "volume %s has no snapshot %q: detach it from machine %s, or roll back the other volumes one by one", v.GetMeta().GetName(), req.GetName(), req.GetMachine())
+			has := func(v *argonv1.Volume) bool { return snapshotOf(v, req.GetName()) != nil }
+			if !has(v) && slices.ContainsFunc(volumes, has) {
+				return resource.Errorf(resource.ReasonNotFound,
+					"volume %s has no snapshot %q: detach it from machine %s, or roll back the other volumes one by one",
+					v.GetMeta().GetName(), req.GetName(), req.GetMachine())
 			}
 			if err := planRollback(ctx, s.Env, st, txn, v, req.GetName()); err != nil {
 				return err
@@ -446,7 +468,8 @@ func (s Snapshots) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (
 	res := &argonv1.RollBackResponse{}
 	for _, id := range ids {
 		if v := st.Volumes.Get(id); v != nil {
-			s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", id, v.GetMeta().GetName(), "volume-rollback", "rolled back to snapshot "+req.GetName())
+			s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "volume", id, v.GetMeta().GetName(),
+				"volume-rollback", "rolled back to snapshot "+req.GetName())
 			res.Volumes = append(res.Volumes, apiview.Volume(st, v))
 		}
 	}
@@ -469,11 +492,14 @@ func planRollback(ctx context.Context, env *resource.Env, st *catalog.State, txn
 		return err
 	}
 	if to := v.GetRollbackTo(); to != 0 {
-		return resource.Errorf(resource.ReasonBusy, "%s: %s is already being rolled back to snapshot %s: wait for the rollback to finish", what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, record.Snapshot(v, to).GetName())
+		return resource.Errorf(resource.ReasonBusy,
+			"%s: %s is already being rolled back to snapshot %s: wait for the rollback to finish",
+			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, record.Snapshot(v, to).GetName())
 	}
 	for _, o := range v.GetSnapshots() {
 		if !record.Taken(o) {
-			return resource.Errorf(resource.ReasonBusy, "%s: %s of volume %s is being taken: wait for it to finish", what, resource.Object{Kind: "snapshot", Name: o.GetName()}, v.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonBusy, "%s: %s of volume %s is being taken: wait for it to finish",
+				what, resource.Object{Kind: "snapshot", Name: o.GetName()}, v.GetMeta().GetName())
 		}
 	}
 	v = proto.CloneOf(v)

@@ -28,7 +28,9 @@ type snapshotSet struct {
 // A snapshot is first recorded as crash-consistent. It is marked as quiesced only after
 // takeSnapshots has confirmed that the freeze lasted until the snapshot was taken. The catalog
 // therefore never overstates a snapshot's consistency, even if the call is interrupted.
-func takeSnapshots(ctx context.Context, env *resource.Env, freezer *Freezer, req *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun) (set snapshotSet, err error) {
+func takeSnapshots(
+	ctx context.Context, env *resource.Env, freezer *Freezer, req *argonv1.CreateSnapshotRequest, run *argonv1.DaemonRun,
+) (set snapshotSet, err error) {
 	take := func() (err error) {
 		if set.ids, err = requestSnapshots(ctx, env, req, run); err == nil {
 			set.state, err = AwaitSnapshots(ctx, env, set.ids, req.GetName())
@@ -50,14 +52,16 @@ func takeSnapshots(ctx context.Context, env *resource.Env, freezer *Freezer, req
 		return set, err
 	case errors.Is(freezeErr, errFreezeEnded):
 		set.warnings = append(set.warnings, fmt.Sprintf(
-			"snapshot %s is only crash-consistent: the guest was thawed before the snapshot was taken (a freeze lasts at most %v)", req.GetName(), freezer.Limit))
+			"snapshot %s is only crash-consistent: the guest was thawed before the snapshot was taken (a freeze lasts at most %v)",
+			req.GetName(), freezer.Limit))
 		return set, nil
 	case freezeErr != nil:
 		env.Log.Debug("snapshot taken without a freeze", "machine", req.GetMachine(), "err", freezeErr)
 		return set, nil
 	}
 	if st, err = markQuiesced(ctx, env, set.ids); err != nil {
-		set.warnings = append(set.warnings, fmt.Sprintf("snapshot %s was quiesced, but may be listed as crash-consistent: %v", req.GetName(), err))
+		set.warnings = append(set.warnings,
+			fmt.Sprintf("snapshot %s was quiesced, but may be listed as crash-consistent: %v", req.GetName(), err))
 		return set, nil
 	}
 	set.state = st

@@ -28,7 +28,8 @@ func (s Service) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (
 		if err := CheckImportComplete(v); err != nil { // A failed import must be able to remove its volume.
 			return err
 		}
-		if err := cmp.Or(rename(st, v, req.GetNewName()), resource.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels())); err != nil {
+		if err := cmp.Or(rename(st, v, req.GetNewName()),
+			resource.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels())); err != nil {
 			return err
 		}
 		resource.SetProtection(v.GetMeta(), req.DeletionProtection)
@@ -72,7 +73,8 @@ func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 		for _, d := range s.GetDisks() {
 			classes[d.GetClass()] = true
 		}
-		if record.HasRole(s, record.RoleStore) && record.MayHold(s, want) && record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.AcceptsReplicas(d, want) }) {
+		if record.HasRole(s, record.RoleStore) && record.MayHold(s, want) &&
+			record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.AcceptsReplicas(d, want) }) {
 			suit++
 		}
 	}
@@ -102,7 +104,9 @@ func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, ot
 	for _, descendant := range descendants(st, v) {
 		next, own := inheritStorage(descendant.GetStorage(), was, want.GetServerLabels())
 		if own != "" {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s shares its data and is constrained to %s: change that constraint first, or remove that volume", is, descendant.GetMeta().GetName(), own)
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s: volume %s shares its data and is constrained to %s: change that constraint first, or remove that volume",
+				is, descendant.GetMeta().GetName(), own)
 		}
 		if maps.Equal(next.GetServerLabels(), descendant.GetStorage().GetServerLabels()) {
 			continue
@@ -157,7 +161,8 @@ func inheritStorage(has *argonv1.Storage, was, now map[string]string) (next *arg
 // allowDamage lets a live restore finish although its backup is damaged.
 func allowDamage(v *argonv1.Volume) error {
 	if !v.GetRestore().GetDamaged() || v.GetBackupJobId() != "" {
-		return resource.Errorf(resource.ReasonUnsuitable, "volume %s has no live restore that is waiting for damaged data", v.GetMeta().GetName())
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"volume %s has no live restore that is waiting for damaged data", v.GetMeta().GetName())
 	}
 	v.Restore.AllowDamage = true
 	return nil

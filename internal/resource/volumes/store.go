@@ -25,7 +25,8 @@ func selectStore(st *catalog.State, txn *catalog.Txn, want *CreateOptions) error
 	}
 	if parent, isClone := resource.ByName(&st.Volumes, want.Parent); isClone {
 		if name = cmp.Or(name, driver.StoreName(parent)); name != driver.StoreName(parent) && name != driver.LocalName {
-			return resource.Invalidf("volume %s: a clone starts in the store of its snapshot, %s: create it there, and then move it", want.Name, driver.StoreName(parent))
+			return resource.Invalidf("volume %s: a clone starts in the store of its snapshot, %s: create it there, and then move it",
+				want.Name, driver.StoreName(parent))
 		}
 	}
 	name = cmp.Or(name, driver.SelectStore(st, want.Storage, want.Replicas))
@@ -49,7 +50,8 @@ func claimStore(st *catalog.State, txn *catalog.Txn, volume, name string, replic
 	case !ok:
 		return resource.NotFound(catalog.KindStore, name)
 	case replicas != 0 || constraints != nil:
-		return resource.Invalidf("volume %s: a replica count, a disk class and server labels apply only to the mirror; Ceph places the data of store %s", volume, name)
+		return resource.Invalidf("volume %s: a replica count, a disk class and server labels apply only to the mirror; Ceph places the data of store %s",
+			volume, name)
 	case store.GetRemoving():
 		return resource.Errorf(resource.ReasonBeingRemoved, "volume %s: %s is being removed", volume, is)
 	case store.GetDeployment() != nil && !store.GetDeployment().GetCreated():
@@ -59,7 +61,8 @@ func claimStore(st *catalog.State, txn *catalog.Txn, volume, name string, replic
 	case status.GetHealth() == argonv1.StoreHealth_STORE_HEALTH_UNAVAILABLE:
 		return resource.Errorf(resource.ReasonUnsuitable, "volume %s: %s is unavailable: %s", volume, is, status.GetDetail())
 	case !slices.ContainsFunc(slices.Collect(st.Servers.Values()), driver.HasClient):
-		return resource.Errorf(resource.ReasonUnsuitable, "volume %s: no server can use %s: this requires %s", volume, is, driver.ClientRequirement)
+		return resource.Errorf(resource.ReasonUnsuitable, "volume %s: no server can use %s: this requires %s",
+			volume, is, driver.ClientRequirement)
 	}
 	if txn != nil {
 		txn.Touch(store)
@@ -121,8 +124,10 @@ func planMove(st *catalog.State, v *argonv1.Volume, req *argonv1.SetVolumeReques
 	if v.DesiredReplicas, err = CheckReplicas(name, req.GetReplicas()); err != nil {
 		return err
 	}
-	if _, err := placement.PlaceReplicas(st, placement.Replicas{Count: int(v.GetDesiredReplicas()), SizeBytes: v.GetSizeBytes()}); err != nil {
-		return resource.Errorf(resource.ReasonNoCapacity, "cannot move %s to the mirror: %w", resource.Object{Kind: "volume", Name: name}, err)
+	if _, err := placement.PlaceReplicas(st,
+		placement.Replicas{Count: int(v.GetDesiredReplicas()), SizeBytes: v.GetSizeBytes()}); err != nil {
+		return resource.Errorf(resource.ReasonNoCapacity, "cannot move %s to the mirror: %w",
+			resource.Object{Kind: "volume", Name: name}, err)
 	}
 	return nil
 }
@@ -142,12 +147,16 @@ func checkMovable(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) e
 	case driver.Of(v).Local || want.GetStore() == driver.LocalName:
 		return resource.Errorf(resource.ReasonUnsuitable, "%s %s: the local store does not support moves", what, is)
 	case record.IsFileServer(MachineUsing(st, v).GetSpec()) && want.GetStore() != driver.MirrorName:
-		return resource.Errorf(resource.ReasonUnsuitable, "%s %s: it belongs to a share, which cannot move to another store: create a share there, and copy the files", what, is)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s %s: it belongs to a share, which cannot move to another store: create a share there, and copy the files",
+			what, is)
 	case len(v.GetSnapshots()) > 0:
-		return resource.Errorf(resource.ReasonInUse, "%s %s: its snapshots cannot move with it: remove its snapshots and checkpoints first", what, is).
+		return resource.Errorf(resource.ReasonInUse,
+			"%s %s: its snapshots cannot move with it: remove its snapshots and checkpoints first", what, is).
 			Suggest(resource.Remedy(resource.ActionListSnapshots, "volume", is.Name))
 	case driver.Constraints(v.GetStorage()) != nil || driver.Constraints(want) != nil:
-		return resource.Errorf(resource.ReasonUnsuitable, "%s %s: a disk class and server labels apply only within the mirror: remove them for the move", what, is)
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s %s: a disk class and server labels apply only within the mirror: remove them for the move", what, is)
 	case record.Growing(v):
 		return resource.Errorf(resource.ReasonBusy, "%s %s: it is being resized: try again", what, is)
 	}

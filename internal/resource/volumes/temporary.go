@@ -24,14 +24,18 @@ func CurrentDaemonRun(ctx context.Context, env *resource.Env) (*argonv1.DaemonRu
 	defer cancel()
 	st, err := env.Await(bounded, func(st *catalog.State) bool { return st.Leases.Get(env.ServerID).GetRunId() == env.RunID })
 	if err != nil && st != nil && ctx.Err() == nil {
-		err = resource.Errorf(resource.ReasonUnavailable, "%s does not hold its lease yet, because it is still starting or reconnecting: try again", resource.Object{Kind: "server", Name: resource.ServerName(st, env.ServerID)})
+		err = resource.Errorf(resource.ReasonUnavailable,
+			"%s does not hold its lease yet, because it is still starting or reconnecting: try again",
+			resource.Object{Kind: "server", Name: resource.ServerName(st, env.ServerID)})
 	}
 	return &argonv1.DaemonRun{ServerId: env.ServerID, RunId: env.RunID}, err
 }
 
 // TemporarySnapshot takes a snapshot of a volume, or of all volumes of a machine. The snapshot's
 // name starts with purpose. Unless there is an error, the caller must call remove.
-func TemporarySnapshot(ctx context.Context, env *resource.Env, freezer *Freezer, volume, machine, purpose string) (name string, remove func(), err error) {
+func TemporarySnapshot(
+	ctx context.Context, env *resource.Env, freezer *Freezer, volume, machine, purpose string,
+) (name string, remove func(), err error) {
 	run, err := CurrentDaemonRun(ctx, env)
 	if err != nil {
 		return "", nil, err

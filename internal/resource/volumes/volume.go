@@ -34,7 +34,8 @@ type Service struct {
 
 func (s Service) CreateVolume(ctx context.Context, req *argonv1.CreateVolumeRequest) (*argonv1.CreateVolumeResponse, error) {
 	if req.GetTrust() && !resource.IsClusterAdmin(ctx, s.Env.CachedState(ctx)) {
-		return nil, resource.Errorf(resource.ReasonNotAllowed, "volume %s: only a cluster admin may trust a volume, because servers then mount its file system", req.GetName())
+		return nil, resource.Errorf(resource.ReasonNotAllowed,
+			"volume %s: only a cluster admin may trust a volume, because servers then mount its file system", req.GetName())
 	}
 	meta := &argonv1.Meta{Name: req.GetName()}
 	if err := cmp.Or(resource.CheckName("volume", req.GetName()), resource.SetLabels("volume", meta, req.GetLabels(), nil)); err != nil {
@@ -70,7 +71,8 @@ func (s Service) awaitCreated(ctx context.Context, meta *argonv1.Meta) (*argonv1
 	}
 	v := st.Volumes.Get(id)
 	if v == nil {
-		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while it was being created", resource.Object{Kind: "volume", Name: name})
+		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while it was being created",
+			resource.Object{Kind: "volume", Name: name})
 	}
 	return &argonv1.CreateVolumeResponse{Volume: apiview.Volume(st, v), Warnings: MissingReplicaWarnings(st, v)}, nil
 }
@@ -143,7 +145,10 @@ func planCreate(env *resource.Env, st *catalog.State, txn *catalog.Txn, store dr
 		return nil, err
 	}
 	v := &argonv1.Volume{
-		Meta:            &argonv1.Meta{Id: catalog.NewID(), Project: st.Project(), Name: want.Name, Labels: want.labels, DeletionProtection: want.protected},
+		Meta: &argonv1.Meta{
+			Id: catalog.NewID(), Project: st.Project(), Name: want.Name, Labels: want.labels,
+			DeletionProtection: want.protected,
+		},
 		SizeBytes:       size,
 		DesiredReplicas: replicas,
 		ImageId:         from.base.GetImageId(),
@@ -203,11 +208,13 @@ func checkStore(st *catalog.State, store driver.Driver, want *CreateOptions) (ne
 	caps, name := store.Capabilities(), store.Description().Name
 	switch {
 	case !caps.Local && want.server != "":
-		return nil, resource.Invalidf("volume %s: a server can be specified only for a local volume; replicas are placed automatically", want.Name)
+		return nil, resource.Invalidf("volume %s: a server can be specified only for a local volume; replicas are placed automatically",
+			want.Name)
 	case !caps.Replication && want.Replicas > 1:
 		return nil, resource.Invalidf("volume %s: a %s volume cannot be replicated: omit --replicas or --store %s", want.Name, name, name)
 	case !caps.Clones && (want.Image != "" || want.Snapshot != ""):
-		return nil, resource.Invalidf("volume %s: a %s volume cannot be cloned from an image or snapshot: omit the source or --store %s", want.Name, name, name)
+		return nil, resource.Invalidf("volume %s: a %s volume cannot be cloned from an image or snapshot: omit the source or --store %s",
+			want.Name, name, name)
 	case !caps.Local:
 		return nil, nil
 	}
@@ -220,7 +227,9 @@ func checkStore(st *catalog.State, store driver.Driver, want *CreateOptions) (ne
 	case !ok:
 		return nil, resource.NotFound("server", want.server)
 	case !placement.CanStoreData(st, home.GetMeta().GetId()):
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "volume %s: %s cannot store volumes because it is down, drained or a witness", want.Name, resource.Object{Kind: "server", Name: want.server})
+		return nil, resource.Errorf(resource.ReasonUnsuitable,
+			"volume %s: %s cannot store volumes because it is down, drained or a witness",
+			want.Name, resource.Object{Kind: "server", Name: want.server})
 	}
 	for id := range st.Servers.All() {
 		if id != home.GetMeta().GetId() {
@@ -235,7 +244,8 @@ func checkStore(st *catalog.State, store driver.Driver, want *CreateOptions) (ne
 func requireCapability(v *argonv1.Volume, supported bool, what string) error {
 	if !supported {
 		store := driver.For(v).Description()
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: %s is a %s volume, which %s", what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, store.Name, store.Limits)
+		return resource.Errorf(resource.ReasonUnsuitable, "%s: %s is a %s volume, which %s",
+			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, store.Name, store.Limits)
 	}
 	return nil
 }
@@ -246,9 +256,12 @@ func NameConflict(st *catalog.State, v *argonv1.Volume) error {
 	name := v.GetMeta().GetName()
 	detail := &argonv1.ErrorDetail{Reason: resource.ReasonExists, Kind: "volume", Name: name}
 	if m := MachineUsing(st, v); m != nil {
-		return resource.NewError(detail, fmt.Errorf("volume %q already exists as a disk of %s: choose another name", name, DescribeOwner(m)))
+		return resource.NewError(detail,
+			fmt.Errorf("volume %q already exists as a disk of %s: choose another name", name, DescribeOwner(m)))
 	}
-	return resource.NewError(detail, fmt.Errorf("volume %q already exists and is not attached to a machine; use it with --volume %s, choose another name, or remove it", name, name)).
+	return resource.NewError(detail,
+		fmt.Errorf("volume %q already exists and is not attached to a machine; use it with --volume %s, choose another name, or remove it",
+			name, name)).
 		Suggest(resource.Remedy(resource.ActionRemove, "volume", name))
 }
 
@@ -275,23 +288,34 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSourc
 			return cloneSource{}, resource.NotFound("image", want.Image)
 		}
 		if i.GetRemoving() {
-			return cloneSource{}, resource.Errorf(resource.ReasonBeingRemoved, "%s: image %s is being removed", resource.Object{Kind: "volume", Name: want.Name}, want.Image)
+			return cloneSource{}, resource.Errorf(resource.ReasonBeingRemoved, "%s: image %s is being removed",
+				resource.Object{Kind: "volume", Name: want.Name}, want.Image)
 		}
 		if format := image.Format(i.GetSourceFormat()); format.IsBootFile() {
-			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable, "%s: image %s is not a disk image: use it with --%s", resource.Object{Kind: "volume", Name: want.Name}, want.Image, format)
+			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable,
+				"%s: image %s is not a disk image: use it with --%s",
+				resource.Object{Kind: "volume", Name: want.Name}, want.Image, format)
 		}
 		if i.GetSourceFormat() == string(image.App) {
-			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable, "%s: image %s is an app image, not a disk image", resource.Object{Kind: "volume", Name: want.Name}, want.Image).
+			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable,
+				"%s: image %s is an app image, not a disk image",
+				resource.Object{Kind: "volume", Name: want.Name}, want.Image).
 				Suggest(resource.Remedy(resource.ActionRunAppImage, "app", ""), resource.Remedy(resource.ActionRunAppImage, "machine", ""))
 		}
 		if size := i.GetSizeBytes(); want.Medium == argonv1.Medium_MEDIUM_FLOPPY && (size > maxFloppy || size%512 != 0) {
-			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable, "%s: image %s (%s) is not a floppy image (want whole sectors, at most 2,880 KiB)", resource.Object{Kind: "volume", Name: want.Name}, want.Image, humanize.IBytes(size))
+			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable,
+				"%s: image %s (%s) is not a floppy image (want whole sectors, at most 2,880 KiB)",
+				resource.Object{Kind: "volume", Name: want.Name}, want.Image, humanize.IBytes(size))
 		}
 		if isCD := i.GetSourceFormat() == string(image.ISO); isCD != (want.Medium == argonv1.Medium_MEDIUM_CD) {
 			if isCD {
-				return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable, "%s: image %s is a CD image, not a disk image: attach it with --cdrom %s", resource.Object{Kind: "volume", Name: want.Name}, want.Image, want.Image)
+				return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable,
+					"%s: image %s is a CD image, not a disk image: attach it with --cdrom %s",
+					resource.Object{Kind: "volume", Name: want.Name}, want.Image, want.Image)
 			}
-			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable, "%s: image %s is a disk image, not a CD image: use an image imported from an ISO file", resource.Object{Kind: "volume", Name: want.Name}, want.Image)
+			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable,
+				"%s: image %s is a disk image, not a CD image: use an image imported from an ISO file",
+				resource.Object{Kind: "volume", Name: want.Name}, want.Image)
 		}
 		txn.Touch(i) // A machine can use one image for several volumes.
 		return cloneSource{&argonv1.Base{ImageId: i.GetMeta().GetId()}, "image " + want.Image, i.GetSizeBytes()}, nil
@@ -401,7 +425,8 @@ func (s Service) RemoveVolume(ctx context.Context, req *argonv1.RemoveVolumeRequ
 		return nil, err
 	}
 	if problem := driver.ImageProblem(st.Volumes.Get(id)); problem != "" {
-		return nil, resource.Errorf(resource.ReasonInterrupted, "the removal of %s continues in the background: %s", resource.Object{Kind: "volume", Name: name}, problem)
+		return nil, resource.Errorf(resource.ReasonInterrupted, "the removal of %s continues in the background: %s",
+			resource.Object{Kind: "volume", Name: name}, problem)
 	}
 	return &argonv1.RemoveVolumeResponse{}, nil
 }
@@ -412,7 +437,9 @@ func PlanRemove(env *resource.Env, st *catalog.State, txn *catalog.Txn, v *argon
 		return err
 	}
 	if clones := lineage.Clones(st, v.GetMeta().GetId(), 0); len(clones) > 0 {
-		return resource.Errorf(resource.ReasonInUse, "%s based on snapshots of %s and must be removed or flattened first", lineage.DescribeClones(clones), resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}).
+		return resource.Errorf(resource.ReasonInUse,
+			"%s based on snapshots of %s and must be removed or flattened first",
+			lineage.DescribeClones(clones), resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}).
 			Suggest(resource.Remedy(resource.ActionFlatten, "volume", clones[0].GetMeta().GetName()))
 	}
 	v = proto.CloneOf(v)
@@ -443,9 +470,12 @@ func IsRemoved(st *catalog.State, id string) bool {
 	return left > 0
 }
 
-func (s Service) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRequest, stream resource.Sender[argonv1.ConnectVolumeResponse]) error {
+func (s Service) ConnectVolume(
+	ctx context.Context, req *argonv1.ConnectVolumeRequest, stream resource.Sender[argonv1.ConnectVolumeResponse],
+) error {
 	if st := s.Env.View.State(); record.Confined(st.Servers.Get(s.Env.ServerID)) {
-		return resource.Errorf(resource.ReasonNotAllowed, "a server without the vote role cannot connect volumes: run the command on %s", resource.VoterNames(st))
+		return resource.Errorf(resource.ReasonNotAllowed,
+			"a server without the vote role cannot connect volumes: run the command on %s", resource.VoterNames(st))
 	}
 	release, err := includeInView(ctx, s.Env, req.GetName())
 	if err != nil {
@@ -465,7 +495,8 @@ func (s Service) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRe
 	}
 	c, err := s.Env.Volumes.Connect(ctx, v.GetMeta().GetId())
 	if err != nil {
-		return resource.Errorf(resource.ReasonInUse, "connect %s to this server: %w", resource.Object{Kind: "volume", Name: req.GetName()}, err)
+		return resource.Errorf(resource.ReasonInUse, "connect %s to this server: %w",
+			resource.Object{Kind: "volume", Name: req.GetName()}, err)
 	}
 	defer c.Close()
 	if err := distrust(ctx, s.Env, v.GetMeta().GetId()); err != nil {
@@ -478,7 +509,8 @@ func (s Service) ConnectVolume(ctx context.Context, req *argonv1.ConnectVolumeRe
 	case <-ctx.Done():
 		return nil
 	case <-c.Done():
-		return resource.Errorf(resource.ReasonInterrupted, "%s is no longer attached to this server: %w", resource.Object{Kind: "volume", Name: req.GetName()}, cmp.Or(c.Err(), errors.New("the server is stopping")))
+		return resource.Errorf(resource.ReasonInterrupted, "%s is no longer attached to this server: %w",
+			resource.Object{Kind: "volume", Name: req.GetName()}, cmp.Or(c.Err(), errors.New("the server is stopping")))
 	}
 }
 
@@ -510,17 +542,23 @@ func (s Service) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 		}
 		facts, err := s.Env.Volumes.Inspect(ctx, v, r)
 		if err != nil {
-			return resource.Errorf(resource.ReasonUnavailable, "inspect replica of %s on server %s: %w", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer(), err)
+			return resource.Errorf(resource.ReasonUnavailable, "inspect replica of %s on server %s: %w",
+				resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer(), err)
 		}
 		if !facts.Complete {
-			return resource.Errorf(resource.ReasonUnsuitable, "the replica of %s on server %s is incomplete because a resync never finished or its disk failed: choose another replica", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"the replica of %s on server %s is incomplete because a resync never finished or its disk failed: choose another replica",
+				resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
 		}
 		if v.GetRestore() != nil && !record.InSync(r) {
-			return resource.Errorf(resource.ReasonUnsuitable, "the replica of %s on server %s has missed part of a running restore: restore the backup again instead", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"the replica of %s on server %s has missed part of a running restore: restore the backup again instead",
+				resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
 		}
 		lost = describeLoss(v, r, facts)
 		promoted = proto.CloneOf(v)
-		if err := mirror.Promote(promoted, mirror.Member{ID: r.GetId(), Incarnation: facts.Incarnation}, facts.Sealed, s.Env.Now()); err != nil {
+		if err := mirror.Promote(promoted, mirror.Member{ID: r.GetId(), Incarnation: facts.Incarnation}, facts.Sealed,
+			s.Env.Now()); err != nil {
 			return err
 		}
 		s.Env.SetChangedBy(ctx, st, promoted.GetMeta())
@@ -573,11 +611,18 @@ func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*arg
 	case v.GetRemoving():
 		return nil, nil, resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", resource.Object{Kind: "volume", Name: name})
 	case found == nil || found.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || record.BeingRemoved(found):
-		return nil, nil, resource.Errorf(resource.ReasonUnsuitable, "%s has no replica on server %s that could be promoted", resource.Object{Kind: "volume", Name: name}, req.GetServer())
+		return nil, nil, resource.Errorf(resource.ReasonUnsuitable,
+			"%s has no replica on server %s that could be promoted",
+			resource.Object{Kind: "volume", Name: name}, req.GetServer())
 	case !req.GetAcceptLoss():
-		return nil, nil, resource.Errorf(resource.ReasonWouldLoseData, "%s: promoting a replica loses writes that only other replicas have: confirm with --accept-loss", resource.Object{Kind: "volume", Name: name})
-	case a != nil && placement.Alive(st, a.GetServerId()) && st.VolumeStatus.Get(v.GetMeta().GetId()).GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_SERVING:
-		return nil, nil, resource.Errorf(resource.ReasonInUse, "%s is being served by server %s and needs no promotion; to promote anyway, first stop the workload that uses it", resource.Object{Kind: "volume", Name: name}, resource.ServerName(st, a.GetServerId()))
+		return nil, nil, resource.Errorf(resource.ReasonWouldLoseData,
+			"%s: promoting a replica loses writes that only other replicas have: confirm with --accept-loss",
+			resource.Object{Kind: "volume", Name: name})
+	case a != nil && placement.Alive(st, a.GetServerId()) &&
+		st.VolumeStatus.Get(v.GetMeta().GetId()).GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_SERVING:
+		return nil, nil, resource.Errorf(resource.ReasonInUse,
+			"%s is being served by server %s and needs no promotion; to promote anyway, first stop the workload that uses it",
+			resource.Object{Kind: "volume", Name: name}, resource.ServerName(st, a.GetServerId()))
 	}
 	// A promotion overrides the promises of the in-sync replicas.
 	return v, found, resource.CheckFenced(st, st.Machines.Get(a.GetMachineId()), "promote a replica of volume "+name)
@@ -592,5 +637,6 @@ func describeLoss(v *argonv1.Volume, r *argonv1.Replica, facts resource.ReplicaS
 	case record.InSync(r):
 		return "writes that were acknowledged but not flushed before its server restarted"
 	}
-	return fmt.Sprintf("everything written after %s, when this replica left the in-sync set (%s)", since, cmp.Or(r.GetReason(), "no reason recorded"))
+	return fmt.Sprintf("everything written after %s, when this replica left the in-sync set (%s)",
+		since, cmp.Or(r.GetReason(), "no reason recorded"))
 }

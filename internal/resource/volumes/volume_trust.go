@@ -30,11 +30,13 @@ func planTrust(st *catalog.State, v *argonv1.Volume) error {
 	is := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}
 	for _, m := range []*argonv1.Machine{MachineUsing(st, v), st.Machines.Get(v.GetAttachment().GetMachineId())} {
 		if m != nil && !record.IsContainer(m) {
-			return resource.Errorf(resource.ReasonInUse, "cannot trust %s: machine %s can write to it; detach the volume first", is, m.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonInUse,
+				"cannot trust %s: machine %s can write to it; detach the volume first", is, m.GetMeta().GetName())
 		}
 	}
 	if v.GetAttachment().GetConnected() {
-		return resource.Errorf(resource.ReasonInUse, "cannot trust %s: a client is connected; end the connection, import or export first", is)
+		return resource.Errorf(resource.ReasonInUse,
+			"cannot trust %s: a client is connected; end the connection, import or export first", is)
 	}
 	if err := cmp.Or(CheckImportComplete(v), checkRestored(v, "cannot trust")); err != nil {
 		return err
@@ -49,7 +51,8 @@ func initialTrust(st *catalog.State, want CreateOptions) (argonv1.VolumeTrust, e
 	parent, isClone := resource.ByName(&st.Volumes, want.Parent)
 	switch {
 	case want.trust && want.Image == "" && !isClone:
-		return 0, resource.Invalidf("volume %s: trust applies only to a clone of an image or a snapshot; an empty volume is trusted already", want.Name)
+		return 0, resource.Invalidf("volume %s: trust applies only to a clone of an image or a snapshot; an empty volume is trusted already",
+			want.Name)
 	case want.trust:
 		return argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED, nil
 	case want.Image != "", want.Machine != "", want.Untrusted, isClone && !record.Trusted(parent):
@@ -82,7 +85,8 @@ func CheckTrustedVolumes(st *catalog.State, app *argonv1.App) error {
 				return CheckNotInternal(st, v, "cannot mount")
 			}
 			if ok && !record.Trusted(v) {
-				return resource.Errorf(resource.ReasonUnsuitable, "%s: %w", resource.Object{Kind: "app", Name: app.GetMeta().GetName()}, record.UntrustedError(v)).
+				return resource.Errorf(resource.ReasonUnsuitable, "%s: %w",
+					resource.Object{Kind: "app", Name: app.GetMeta().GetName()}, record.UntrustedError(v)).
 					Suggest(resource.Remedy(resource.ActionTrust, "volume", v.GetMeta().GetName()))
 			}
 		}

@@ -10,7 +10,9 @@ import (
 )
 
 // WatchVolume streams a volume, as the API presents it, each time the volume changes.
-func (s Service) WatchVolume(ctx context.Context, req *argonv1.WatchVolumeRequest, stream resource.Sender[argonv1.WatchVolumeResponse]) error {
+func (s Service) WatchVolume(
+	ctx context.Context, req *argonv1.WatchVolumeRequest, stream resource.Sender[argonv1.WatchVolumeResponse],
+) error {
 	return resource.Watch(ctx, s.Env, func(st *catalog.State) (*argonv1.VolumeView, error) {
 		v, ok := resource.ByName(&st.Volumes, req.GetName())
 		if !ok {

@@ -90,7 +90,9 @@ func (v *viewer) sources() []source {
 	}
 }
 
-func sourceOf[R record.Named](v *viewer, kind string, records *catalog.Records[R], build func(*viewer, R) *object, indexed ...string) source {
+func sourceOf[R record.Named](
+	v *viewer, kind string, records *catalog.Records[R], build func(*viewer, R) *object, indexed ...string,
+) source {
 	identified := func(id string, r R) *object {
 		o := build(v, r)
 		if o != nil {

@@ -65,7 +65,10 @@ func (w Watcher) WatchCluster(ctx context.Context, _ *argonv1.WatchClusterReques
 }
 
 // stream sends the accumulated changes periodically. A slow client skips intermediate states.
-func (w Watcher) stream(ctx context.Context, to resource.Sender[response], statuses <-chan *argonv1.StatusResponse, events <-chan *argonv1.Event) error {
+func (w Watcher) stream(
+	ctx context.Context, to resource.Sender[response], statuses <-chan *argonv1.StatusResponse,
+	events <-chan *argonv1.Event,
+) error {
 	feed, d := w.Env.View.Feed(), newDiffer(time.Now)
 	defer feed.Close()
 	var lastSent time.Time
@@ -103,7 +106,9 @@ func (w Watcher) status(ctx context.Context) (*argonv1.StatusResponse, error) {
 
 // followStatus delivers each new status. It has its own goroutine because reading the status blocks
 // for seconds without quorum, which must not delay heartbeats.
-func (w Watcher) followStatus(ctx context.Context, last *argonv1.StatusResponse, changed <-chan struct{}, out chan<- *argonv1.StatusResponse) {
+func (w Watcher) followStatus(
+	ctx context.Context, last *argonv1.StatusResponse, changed <-chan struct{}, out chan<- *argonv1.StatusResponse,
+) {
 	read, rested := time.Now(), time.Now()
 	for sleep(ctx, pollInterval) {
 		silent := w.Env.View.Behind() > silenceLimit

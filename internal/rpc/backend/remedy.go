@@ -27,7 +27,8 @@ func WithRemedies(err error) error {
 	case errors.Is(err, admission.ErrNotFormerMember):
 		return resource.WithRemedies(err, resource.Remedy(resource.ActionJoin, "cluster", ""))
 	case errors.Is(err, identity.ErrUnconfigured):
-		return resource.WithRemedies(err, resource.Remedy(resource.ActionCreate, "cluster", ""), resource.Remedy(resource.ActionJoin, "cluster", ""))
+		return resource.WithRemedies(err, resource.Remedy(resource.ActionCreate, "cluster", ""),
+			resource.Remedy(resource.ActionJoin, "cluster", ""))
 	case errors.Is(err, mirror.ErrReplicasLost), errors.Is(err, mirror.ErrCatalogBehind):
 		return resource.WithRemedies(err, resource.Remedy(resource.ActionPromote, "volume", ""))
 	}

@@ -86,7 +86,9 @@ func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (re
 }
 
 // OpenExternalSnapshot implements resource.Volumes.
-func (v Volumes) OpenExternalSnapshot(ctx context.Context, vol *argonv1.Volume, snapshot, base *argonv1.Snapshot) (resource.ExternalSnapshotView, error) {
+func (v Volumes) OpenExternalSnapshot(
+	ctx context.Context, vol *argonv1.Volume, snapshot, base *argonv1.Snapshot,
+) (resource.ExternalSnapshotView, error) {
 	view, err := v.RBD.OpenSnapshot(ctx, vol, snapshot, base)
 	if err != nil {
 		return nil, err // Avoid returning a nil pointer in a non-nil interface.

@@ -322,7 +322,10 @@ func checkClaims(st *catalog.State, app *argonv1.App, m *argonv1.Machine) error 
 
 // MountOf returns the mount for an app volume.
 func MountOf(v *argonv1.AppVolume) *argonv1.Mount {
-	return &argonv1.Mount{Path: v.GetPath(), ReadOnly: v.GetReadOnly(), FileSystem: v.GetFileSystem(), NoCopy: v.GetNoCopy(), SubPath: v.GetSubPath()}
+	return &argonv1.Mount{
+		Path: v.GetPath(), ReadOnly: v.GetReadOnly(), FileSystem: v.GetFileSystem(), NoCopy: v.GetNoCopy(),
+		SubPath: v.GetSubPath(),
+	}
 }
 
 // assignAddresses allocates the missing IP addresses of an instance's interface, so that the

@@ -63,7 +63,9 @@ func UpdateWaitsFor(st *catalog.State, app *argonv1.App) string {
 func VolumeSharingJobs(st *catalog.State, app *argonv1.App) (jobs []*argonv1.App) {
 	for job := range AwaitedJobs(st, app) {
 		if MayShareVolumes(job, app) && slices.ContainsFunc(job.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
-			return slices.ContainsFunc(app.GetSpec().GetVolumes(), func(own *argonv1.AppVolume) bool { return own.GetName() == v.GetName() })
+			return slices.ContainsFunc(app.GetSpec().GetVolumes(), func(own *argonv1.AppVolume) bool {
+				return own.GetName() == v.GetName()
+			})
 		}) {
 			jobs = append(jobs, job)
 		}

@@ -68,7 +68,8 @@ func sundayAsZero(field string) string {
 	for i, item := range items {
 		days, stepText, _ := strings.Cut(item, "/")
 		from, to, _ := strings.Cut(days, "-")
-		first := max(slices.Index(strings.Fields("0 1 2 3 4 5 6 7"), from), slices.Index(strings.Fields("sun mon tue wed thu fri sat"), from))
+		first := max(slices.Index(strings.Fields("0 1 2 3 4 5 6 7"), from),
+			slices.Index(strings.Fields("sun mon tue wed thu fri sat"), from))
 		step, err := strconv.ParseUint(cmp.Or(stepText, "1"), 10, 8)
 		endsOnSunday := days == "7" || first >= 0 && to == "7" || first > 0 && to == "sun"
 		if !endsOnSunday || err != nil || step == 0 {

@@ -144,8 +144,9 @@ const (
 func newBalance(l *placement.Ledger, o Options) *balance {
 	loads := l.Loads()
 	b := &balance{
-		Options: o, ledger: l, st: l.State(), loads: loads, indexByID: make(map[string]int, len(loads)), recounted: make([]bool, len(loads)),
-		work: map[string]float64{}, usage: map[string]*argonv1.WorkloadUsage{},
+		Options: o, ledger: l, st: l.State(), loads: loads, indexByID: make(map[string]int, len(loads)),
+		recounted: make([]bool, len(loads)),
+		work:      map[string]float64{}, usage: map[string]*argonv1.WorkloadUsage{},
 		traffic: NewTraffic(l.State()), barred: map[string][]int{}, planned: map[string]bool{},
 	}
 	for i := range b.loads {
@@ -164,7 +165,9 @@ func (b *balance) applyPendingMoves() {
 		case m.Machine != nil:
 			b.add(m.From, b.ofMachine(m.Machine, m.From), -1)
 			comes := b.ofMachine(m.Machine, m.To)
-			comes[cpus], comes[memory] = 0, 0 // The ledger already counts these allocations at the target. Add only the usage, which cannot be measured there yet.
+			// The ledger already counts these allocations at the target. Add only the usage, which cannot be
+			// measured there yet.
+			comes[cpus], comes[memory] = 0, 0
 			b.add(m.To, comes, 1)
 			for _, key := range rulesOf(m.Machine) {
 				b.planned[key] = true

@@ -20,7 +20,9 @@ func (b *balance) images(from string) (found []moveCandidate) {
 		if i.GetRemoving() || !settled || b.planned[i.GetMeta().GetId()] {
 			continue
 		}
-		found = append(found, moveCandidate{b.upperBound(here, b.ofImage(i, from)), func() (Move, bool) { return b.findImageMove(i, from) }})
+		found = append(found, moveCandidate{
+			b.upperBound(here, b.ofImage(i, from)), func() (Move, bool) { return b.findImageMove(i, from) },
+		})
 	}
 	return found
 }

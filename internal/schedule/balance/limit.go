@@ -65,7 +65,8 @@ func (m Move) sender() string { return cmp.Or(m.Volume.GetAttachment().GetServer
 // one end but not the other.
 func links(from, to string) (zones []string) {
 	for _, ends := range [][2]string{{from, to}, {to, from}} {
-		for zone := ends[0]; zone != "" && !strings.HasPrefix(ends[1]+"/", zone+"/"); zone = zone[:max(0, strings.LastIndexByte(zone, '/'))] {
+		for zone := ends[0]; zone != "" &&
+			!strings.HasPrefix(ends[1]+"/", zone+"/"); zone = zone[:max(0, strings.LastIndexByte(zone, '/'))] {
 			zones = append(zones, zone)
 		}
 	}

@@ -19,7 +19,8 @@ func (b *balance) machines(from string) (found []moveCandidate) {
 		b.spent += objectEffort
 		a := m.GetAssignment()
 		if a.GetServerId() != from || a.GetMigration() != nil || a.GetMove() != nil || !record.Running(m) || !record.ToRun(m) ||
-			m.GetInstanceOf().GetServerId() != "" || b.planned[unitOf(m)] || slices.ContainsFunc(rulesOf(m), func(key string) bool { return b.planned[key] }) {
+			m.GetInstanceOf().GetServerId() != "" || b.planned[unitOf(m)] ||
+			slices.ContainsFunc(rulesOf(m), func(key string) bool { return b.planned[key] }) {
 			continue
 		}
 		hope := b.upperBound(here, b.ofMachine(m, from)) + b.remoteFraction(m, from)*localityWorth

@@ -49,7 +49,8 @@ func WaitReason(st *catalog.State, now time.Time, lost map[string]time.Time) str
 	if st.Cluster.GetShutdown() != nil {
 		return "a cluster shutdown is in progress"
 	}
-	if from, to, err := ParseHours(st.Cluster.GetSettings().GetBalanceHours()); err == nil && from != to && st.Cluster.GetRebalanceRequested() == nil {
+	from, to, err := ParseHours(st.Cluster.GetSettings().GetBalanceHours())
+	if err == nil && from != to && st.Cluster.GetRebalanceRequested() == nil {
 		if h := now.UTC().Hour(); (h-from+24)%24 >= (to-from+24)%24 {
 			return fmt.Sprintf("the rebalancing window opens at %d:00 UTC", from)
 		}
@@ -77,7 +78,8 @@ func WaitReason(st *catalog.State, now time.Time, lost map[string]time.Time) str
 func awaitingResync(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica, now time.Time) bool {
 	status := st.VolumeStatus.Get(v.GetMeta().GetId())
 	copied := slices.ContainsFunc(status.GetResyncs(), func(c *argonv1.ResyncProgress) bool { return c.GetReplicaId() == r.GetId() })
-	return within(resyncWait, r.GetSince(), now) || copied && within(stallTimeout, status.GetUpdated(), now) && within(slowResyncWait, r.GetSince(), now)
+	return within(resyncWait, r.GetSince(), now) ||
+		copied && within(stallTimeout, status.GetUpdated(), now) && within(slowResyncWait, r.GetSince(), now)
 }
 
 // within reports whether the timestamp differs from the current time by less than d. The timestamp
@@ -91,7 +93,9 @@ func within(d time.Duration, at *timestamppb.Timestamp, now time.Time) bool {
 func InFlight(st *catalog.State) (list []Move) {
 	for m := range st.MachinesMigrating() {
 		a := m.GetAssignment()
-		list = append(list, Move{Machine: m, From: a.GetServerId(), To: a.GetMigration().GetToServerId(), Bytes: m.GetSpec().GetMemoryBytes()})
+		list = append(list, Move{
+			Machine: m, From: a.GetServerId(), To: a.GetMigration().GetToServerId(), Bytes: m.GetSpec().GetMemoryBytes(),
+		})
 	}
 	for v := range st.VolumesMoving() {
 		i := slices.IndexFunc(v.GetReplicas(), (*argonv1.Replica).GetMoving)
@@ -144,14 +148,17 @@ func HoldReason(st *catalog.State, m *argonv1.Machine, now time.Time) string {
 		return "it is pinned"
 	case record.Stays(m) && m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS:
 		return "its failover policy is stay"
-	case m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN && m.GetSpec().GetModel().GetXenMode() == hardware.XenPV &&
+	case m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN &&
+		m.GetSpec().GetModel().GetXenMode() == hardware.XenPV &&
 		m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS:
 		return "a Xen PV guest may be paused for the whole migration"
 	case !hardware.Migratable(m.GetSpec()):
 		return "its " + hardware.MigrationObstacle(m.GetSpec()) + " prevent live migration"
-	case m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS && st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetRebalanceRequested() == nil:
+	case m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS &&
+		st.Cluster.GetSettings().GetBalance() != argonv1.Balance_BALANCE_AUTO && st.Cluster.GetRebalanceRequested() == nil:
 		return HoldProposed
-	case last.GetFailure() == "" && within(moveCooldown, last.GetEnded(), now), within(moveCooldown, m.GetAssignment().GetLastBalanced(), now):
+	case last.GetFailure() == "" && within(moveCooldown, last.GetEnded(), now),
+		within(moveCooldown, m.GetAssignment().GetLastBalanced(), now):
 		return "it moved less than an hour ago"
 	case last.GetFailure() != "" && within(failureBackoff, last.GetEnded(), now):
 		return "its last migration failed: " + last.GetFailure()

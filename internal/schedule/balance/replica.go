@@ -35,9 +35,10 @@ func (b *balance) replicas(from string) (found []moveCandidate) {
 // healthy reports whether a volume has all its replicas, all are in sync, and none is being moved
 // or is due to be removed.
 func healthy(v *argonv1.Volume) bool {
-	return !v.GetRemoving() && len(v.GetReplicas()) >= int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
-		return !record.InSync(r) || r.GetMoving() || r.GetRetiring()
-	})
+	return !v.GetRemoving() && len(v.GetReplicas()) >= int(v.GetDesiredReplicas()) &&
+		!slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+			return !record.InSync(r) || r.GetMoving() || r.GetRetiring()
+		})
 }
 
 // immovable reports whether a replica must stay because clones on its disk read from it or a
@@ -59,7 +60,8 @@ func (b *balance) bestReplicaMove(v *argonv1.Volume, r *argonv1.Replica) (best M
 	defer b.ledger.Exclude(b.blockedTargets(best.sender()))()
 	wishes := []placement.Replicas{placement.ReplacementReplica(b.st, v, from)}
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
-		if want, on := wishes[0], m.GetAssignment().GetServerId(); on != "" && !slices.Contains(want.Never, on) && m.GetAssignment().GetMigration() == nil {
+		if want, on := wishes[0], m.GetAssignment().GetServerId(); on != "" && !slices.Contains(want.Never, on) &&
+			m.GetAssignment().GetMigration() == nil {
 			want.Near, want.OnlyNear = []string{on}, true
 			wishes = append(wishes, want)
 		}
@@ -83,7 +85,8 @@ func (b *balance) bestReplicaMove(v *argonv1.Volume, r *argonv1.Replica) (best M
 
 func (b *balance) worthOfReplica(v *argonv1.Volume, r *argonv1.Replica, to string) float64 {
 	from := r.GetServerId()
-	g, size := gain(sharesOf(&b.loads[b.indexByID[from]]), sharesOf(&b.loads[b.indexByID[to]]), b.ofReplica(v, r, from), b.ofReplica(v, r, to))
+	g, size := gain(sharesOf(&b.loads[b.indexByID[from]]), sharesOf(&b.loads[b.indexByID[to]]), b.ofReplica(v, r, from),
+		b.ofReplica(v, r, to))
 	worth := (g + b.localityValue(v, to) - b.localityValue(v, from)) / max(size, 1e-9)
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		worth *= b.convergence(m, m.GetAssignment().GetServerId(), to)

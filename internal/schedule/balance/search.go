@@ -89,7 +89,9 @@ func (b *balance) search(s *Search, effort int) (moves []Move, through bool) {
 			fullness = b.fullness()
 		case s.at == "":
 			passed[i] = true
-			if len(b.blockedTargets(from)) == 0 { // Mark the server as exhausted only if no limit blocked a target, since a limit may have been the only obstacle.
+			if len(b.blockedTargets(from)) == 0 {
+				// Mark the server as exhausted only if no limit blocked a target, since a limit may have
+				// been the only obstacle.
 				s.exhausted[from] = true
 			}
 		}

@@ -43,7 +43,8 @@ func AddMonitors(st *catalog.State, s *argonv1.Store) {
 		candidates = slices.DeleteFunc(candidates, func(c *argonv1.Server) bool { return c == best })
 		perZone[zone(best)]++
 		d.Monitors = append(d.Monitors, &argonv1.CephMonitor{
-			Name: fmt.Sprintf("m%d-%s", d.GetNextMonitor(), best.GetMeta().GetName()), ServerId: best.GetMeta().GetId(), Address: best.GetAddress(),
+			Name: fmt.Sprintf("m%d-%s", d.GetNextMonitor(), best.GetMeta().GetName()), ServerId: best.GetMeta().GetId(),
+			Address: best.GetAddress(),
 		})
 		d.NextMonitor++
 	}

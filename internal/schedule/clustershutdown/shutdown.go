@@ -32,7 +32,9 @@ const (
 // that previous keeps stopped stay stopped. Servers that restarted earlier do not count towards the
 // end of the new shutdown.
 func Begin(previous *argonv1.ClusterShutdown, id string, now time.Time) *argonv1.ClusterShutdown {
-	s := &argonv1.ClusterShutdown{Id: id, Since: timestamppb.New(now), Phase: record.ShutdownStopping, Priority: argonv1.Priority_PRIORITY_LOW}
+	s := &argonv1.ClusterShutdown{
+		Id: id, Since: timestamppb.New(now), Phase: record.ShutdownStopping, Priority: argonv1.Priority_PRIORITY_LOW,
+	}
 	if previous != nil {
 		s.Priority, s.StartOrders = previous.GetPriority(), previous.GetStartOrders()
 	}

@@ -42,7 +42,8 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		add(errors.New("no available server can attach a volume in Ceph: this requires "+driver.ClientRequirement), driver.HasClient)
 	}
 	if d.Trusted {
-		add(errors.New("a message bus needs a server with the vote role, and no such server is available"), func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) })
+		add(errors.New("a message bus needs a server with the vote role, and no such server is available"),
+			func(s *argonv1.Server) bool { return record.HasRole(s, record.RoleVote) })
 	}
 	if d.Zone != "" {
 		add(fmt.Errorf("no available server in zone %s", d.Zone), func(s *argonv1.Server) bool { return record.InZone(s, d.Zone) })
@@ -64,7 +65,9 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		must = append(must, condition{func(c *candidate) bool { return c.networks }, errors.New("no available server supports networks")})
 	}
 	for _, lan := range d.LANs {
-		add(fmt.Errorf("no available server has %s", record.BridgedRequirement(lan)), func(s *argonv1.Server) bool { return record.SupportsBridged(s, lan) })
+		add(fmt.Errorf("no available server has %s", record.BridgedRequirement(lan)), func(s *argonv1.Server) bool {
+			return record.SupportsBridged(s, lan)
+		})
 	}
 	if d.KVM {
 		must = append(must, condition{func(c *candidate) bool { return c.kvm && d.native(c) }, ErrNoKVM})
@@ -97,7 +100,9 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		})
 	}
 	if d.TPM {
-		add(errors.New("no available server can provide a TPM: install swtpm"), func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapTPM) })
+		add(errors.New("no available server can provide a TPM: install swtpm"), func(s *argonv1.Server) bool {
+			return record.HasCapability(s, record.CapTPM)
+		})
 	}
 	if d.NFSServer {
 		add(errors.New("no available server can serve a share: install nfs-ganesha, nfs-ganesha-vfs and xfsprogs"),
@@ -118,7 +123,8 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 			func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapNFSClient) })
 	}
 	if d.Started.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
-		add(errors.New("no available server has a CPU compatible with the one the machine was started on"), func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })
+		add(errors.New("no available server has a CPU compatible with the one the machine was started on"),
+			func(s *argonv1.Server) bool { return record.ProcessorFits(d.Started, s) == nil })
 	}
 	if d.Started.GetRevision() > 0 {
 		add(errors.New("the machine was started by a newer version of Argon than the available servers run"),

@@ -20,7 +20,9 @@ import (
 // the machine already holds count as free. m may be nil.
 func dedicatedConditions(st *catalog.State, m *argonv1.Machine) (must []condition) {
 	for _, r := range dedicatedResources(st, m) {
-		must = append(must, condition{func(c *candidate) bool { return r.freeOn(c.server) }, fmt.Errorf("no available server has %s", r.name)})
+		must = append(must, condition{
+			func(c *candidate) bool { return r.freeOn(c.server) }, fmt.Errorf("no available server has %s", r.name),
+		})
 	}
 	return must
 }
@@ -112,7 +114,8 @@ func InPool(pool *catalogv1.DevicePool, s *argonv1.Server, d *argonv1.HostDevice
 	if d.GetBus() == argonv1.DeviceBus_DEVICE_BUS_USB {
 		ids = pool.GetSpec().GetUsbIds()
 	}
-	return slices.Contains(ids, d.GetId()) && (len(at) == 0 || slices.Contains(at, server) || slices.Contains(at, server+"/"+d.GetAddress()))
+	return slices.Contains(ids, d.GetId()) &&
+		(len(at) == 0 || slices.Contains(at, server) || slices.Contains(at, server+"/"+d.GetAddress()))
 }
 
 // HoldsDevice reports whether a device of the machine's server is allocated to the machine.

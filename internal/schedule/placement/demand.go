@@ -124,7 +124,8 @@ func (l *Ledger) Place(d Demand) (serverID string, err error) {
 	if i := l.at(d.First); i >= 0 && only == "" && take.fits(&l.all[i], must) {
 		return d.First, nil
 	}
-	if take.spreadGroup == nil && take.colocateGroup == nil && len(d.ExternalBridges) == 0 { // Without groups or external bridges, volume locality is the top criterion, so try the servers with replicas first.
+	if take.spreadGroup == nil && take.colocateGroup == nil && len(d.ExternalBridges) == 0 {
+		// Without groups or external bridges, volume locality is the top criterion, so try the servers with replicas first.
 		var near []candidate
 		for _, n := range take.near {
 			if n.place >= 0 && (only == "" || only == l.all[n.place].id()) {
@@ -367,7 +368,8 @@ func pinningVolume(st *catalog.State, volumeIDs []string) (*argonv1.Volume, erro
 		switch home := driver.Home(v); {
 		case home == "" || home == driver.Home(to):
 		case to != nil:
-			return nil, fmt.Errorf("local volumes %s and %s are on different servers, so no server can access both", to.GetMeta().GetName(), v.GetMeta().GetName())
+			return nil, fmt.Errorf("local volumes %s and %s are on different servers, so no server can access both",
+				to.GetMeta().GetName(), v.GetMeta().GetName())
 		default:
 			to = v
 		}
@@ -411,7 +413,8 @@ func (t *chooser) capacityError(all []*candidate) error {
 	switch {
 	case memory(mostMemory) < t.memoryNeeded(mostMemory):
 		return fmt.Errorf("no server has %s of memory free (%s plus overhead); the most is %s on server %s",
-			humanize.IBytes(t.memoryNeeded(mostMemory)), humanize.IBytes(t.MemoryBytes), humanize.IBytes(memory(mostMemory)), mostMemory.name())
+			humanize.IBytes(t.memoryNeeded(mostMemory)), humanize.IBytes(t.MemoryBytes),
+			humanize.IBytes(memory(mostMemory)), mostMemory.name())
 	case cpus(mostCPUs) < uint64(t.CPUs):
 		return fmt.Errorf("no server has %d CPUs free; the most is %d on server %s (CPU overcommit ratio %d)",
 			t.CPUs, cpus(mostCPUs), mostCPUs.name(), t.overcommit)

@@ -118,16 +118,19 @@ func NextDiskMove(st *catalog.State, serverID string) (best DiskMove, known bool
 			return DiskMove{}, false
 		}
 		from, bytes := record.DiskUsage(usage, record.DiskOf(r)), measured.GetUsedBytes()
-		if bytes < minReplicaBytes || !driver.Of(v).DataDisks || v.GetBase().GetVolumeId() != "" || lineage.ParentNeeded(st, v.GetMeta().GetId(), r) {
+		if bytes < minReplicaBytes || !driver.Of(v).DataDisks || v.GetBase().GetVolumeId() != "" ||
+			lineage.ParentNeeded(st, v.GetMeta().GetId(), r) {
 			continue
 		}
 		for _, d := range s.GetDisks() {
 			to := record.DiskUsage(usage, record.DiskName(d))
-			if to == nil || !record.AcceptsReplicas(d, v.GetStorage()) || d.GetClass() != record.Disk(s, record.DiskOf(r)).GetClass() || !hasFreeSpace(to, bytes) {
+			if to == nil || !record.AcceptsReplicas(d, v.GetStorage()) ||
+				d.GetClass() != record.Disk(s, record.DiskOf(r)).GetClass() || !hasFreeSpace(to, bytes) {
 				continue
 			}
 			room := fill(from, 0) - fill(to, bytes)
-			if g := min(room, fill(from, bytes)-fill(from, 0)); fill(from, 0)-fill(to, 0) > diskImbalanceThreshold && room > diskImbalanceThreshold/2 && g > gain {
+			g := min(room, fill(from, bytes)-fill(from, 0))
+			if fill(from, 0)-fill(to, 0) > diskImbalanceThreshold && room > diskImbalanceThreshold/2 && g > gain {
 				best, gain = DiskMove{v, r, record.DiskName(d)}, g
 			}
 		}

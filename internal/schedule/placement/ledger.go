@@ -43,7 +43,10 @@ const (
 
 // NewLedger returns a Ledger for st.
 func NewLedger(st *catalog.State) *Ledger {
-	return &Ledger{st: st, zones: &zones{}, touched: map[string]part{}, put: map[string]part{}, groups: map[string]*affinityGroup{}, refused: map[refusal]error{}}
+	return &Ledger{
+		st: st, zones: &zones{}, touched: map[string]part{}, put: map[string]part{},
+		groups: map[string]*affinityGroup{}, refused: map[refusal]error{},
+	}
 }
 
 // State returns the ledger's state, including the changes made through the ledger.
@@ -250,13 +253,16 @@ func (l *Ledger) account(c *candidate, id string, p part) {
 	have := s.GetCapacity()
 	if c.server != s {
 		c.server, c.zone = s, l.zones.number(s.GetZone())
-		c.kvm, c.networks, c.apps = s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM, record.HasCapability(s, record.CapNetworks), record.HasCapability(s, record.CapContainers)
+		c.kvm, c.networks, c.apps = s.GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM,
+			record.HasCapability(s, record.CapNetworks), record.HasCapability(s, record.CapContainers)
 		c.xen, c.architecture = isXenServer(s), record.ServerArchitecture(s)
 		c.largest = largestWorkload(s)
 		p = partCompute | partStorage
 	}
 	c.runs, c.keeps = CanRunWorkloads(l.st, id), CanStoreData(l.st, id)
-	if p&partCompute != 0 && !c.runs && !Alive(l.st, id) { // The server is down and accepts no workloads, so do not recompute its capacity each time one of its machines leaves.
+	if p&partCompute != 0 && !c.runs && !Alive(l.st, id) {
+		// The server is down and accepts no workloads, so do not recompute its capacity each time one of its
+		// machines leaves.
 		c.cpus, c.memory, c.running, c.ram, c.perCPU, c.perByte = 0, 0, 0, 0, 0, 0
 	} else if p&partCompute != 0 {
 		cpus, memory := allocatedCompute(l.st, s, id)

@@ -29,7 +29,10 @@ func (l *Ledger) Loads() []Load {
 	loads := make([]Load, len(all))
 	for i := range all {
 		c := &all[i]
-		loads[i] = Load{Server: c.server, Runs: c.runs, Keeps: c.keeps, CPUs: c.running, Busy: float64(c.server.GetBusyPercent()) / 100, Memory: c.ram, Disk: c.full, Promised: c.promised}
+		loads[i] = Load{
+			Server: c.server, Runs: c.runs, Keeps: c.keeps, CPUs: c.running,
+			Busy: float64(c.server.GetBusyPercent()) / 100, Memory: c.ram, Disk: c.full, Promised: c.promised,
+		}
 		loads[i].Resident, loads[i].Network = UsedOf(l.st, c.server, l.st.Usage.Get(c.id()).GetWorkloads()...)
 	}
 	return loads

@@ -39,10 +39,14 @@ func NeedOf(m *argonv1.Machine) Need {
 	overhead := func(a hypervisor.Acceleration) uint64 {
 		return uint64(hypervisor.Overhead(int(s.GetCpus()), int64(s.GetMemoryBytes()), a))
 	}
-	n := Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: overhead(hypervisor.KVM), EmulatedBytes: overhead(hypervisor.TCG)}
+	n := Need{
+		CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: overhead(hypervisor.KVM),
+		EmulatedBytes: overhead(hypervisor.TCG),
+	}
 	n.Platform = hardware.PlatformOf(s)
 	if h := m.GetAssignment().GetActiveHardware(); h.GetMaxMemoryBytes() > 0 && m.GetAssignment().GetServerId() != "" {
-		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes()) // After a shrink, keep the larger size reserved until the guest has released the memory.
+		// After a shrink, keep the larger size reserved until the guest has released the memory.
+		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes())
 	}
 	if s.GetHugePageBytes() != 0 {
 		n.MemoryBytes = 0 // All of a server's huge pages already count as allocated.

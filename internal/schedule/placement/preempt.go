@@ -46,7 +46,9 @@ func (a preemptionCost) compare(b preemptionCost) int {
 
 // selectVictims returns the machines that must stop for the workload to fit on a server, or nil if
 // preemption would not free enough.
-func (l *Ledger) selectVictims(t *chooser, c *candidate, mayStop func(*argonv1.Machine) bool) (stopped []*argonv1.Machine, cost preemptionCost) {
+func (l *Ledger) selectVictims(
+	t *chooser, c *candidate, mayStop func(*argonv1.Machine) bool,
+) (stopped []*argonv1.Machine, cost preemptionCost) {
 	var there []*argonv1.Machine
 	for m := range l.st.MachinesOn(c.id()) {
 		if m.GetAssignment().GetServerId() == c.id() && mayStop(m) && (!c.xen || isDomain(l.st, m, c.server) == t.usesXen(c)) {
@@ -54,7 +56,8 @@ func (l *Ledger) selectVictims(t *chooser, c *candidate, mayStop func(*argonv1.M
 		}
 	}
 	slices.SortStableFunc(there, func(a, b *argonv1.Machine) int {
-		return cmp.Or(cmp.Compare(record.Priority(a), record.Priority(b)), cmp.Compare(b.GetSpec().GetMemoryBytes(), a.GetSpec().GetMemoryBytes()))
+		return cmp.Or(cmp.Compare(record.Priority(a), record.Priority(b)),
+			cmp.Compare(b.GetSpec().GetMemoryBytes(), a.GetSpec().GetMemoryBytes()))
 	})
 	cpus, memory := t.free(c)
 	cost.priority = -1 << 31

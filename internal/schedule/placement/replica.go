@@ -161,7 +161,8 @@ func (p *replicaChooser) fits(c *candidate, i int) bool {
 // filling a disk.
 func (p *replicaChooser) hasDisk(c *candidate) bool {
 	return record.AnyDisk(c.server, func(d *argonv1.Disk) bool {
-		return p.suits(d) && (len(c.server.GetDisks()) < 2 || hasFreeSpace(record.DiskUsage(p.st.Usage.Get(c.id()), record.DiskName(d)), c.incoming+p.minFreeBytes()))
+		return p.suits(d) && (len(c.server.GetDisks()) < 2 ||
+			hasFreeSpace(record.DiskUsage(p.st.Usage.Get(c.id()), record.DiskName(d)), c.incoming+p.minFreeBytes()))
 	})
 }
 
@@ -303,7 +304,8 @@ func (want Replicas) missing(open []*candidate, found int) error {
 	able := slices.DeleteFunc(slices.Clone(open), func(c *candidate) bool { return !CanHold(c.server, want.SizeBytes) })
 	if len(able) == 0 {
 		most := slices.MaxFunc(open, func(a, b *candidate) int {
-			return cmp.Or(cmp.Compare(a.server.GetCapacity().GetLargestFileBytes(), b.server.GetCapacity().GetLargestFileBytes()), byName(b, a))
+			return cmp.Or(cmp.Compare(a.server.GetCapacity().GetLargestFileBytes(),
+				b.server.GetCapacity().GetLargestFileBytes()), byName(b, a))
 		})
 		return fmt.Errorf("no server's file system can hold a volume of %s; the most is %s on server %s",
 			humanize.IBytes(want.SizeBytes), humanize.IBytes(most.server.GetCapacity().GetLargestFileBytes()), most.name())

@@ -68,7 +68,12 @@ func (c shutdownCheck) quorum() []ShutdownRisk {
 	case c.losesQuorum(catalogVoters) && c.voteCanMove(catalogVoters):
 		return []ShutdownRisk{{Text: "quorum depends on this server until its vote has moved to another server", Temporary: true}}
 	case c.losesQuorum(catalogVoters):
-		return []ShutdownRisk{{Text: "quorum depends on this server, and all workloads stop without quorum: " + c.quorumAdvice(catalogVoters)}}
+		return []ShutdownRisk{
+			{
+				Text: "quorum depends on this server, and all workloads stop without quorum: " +
+					c.quorumAdvice(catalogVoters),
+			},
+		}
 	case c.losesQuorum(appVoters):
 		// This risk is temporary, because the app etcd's member list is automatically updated to
 		// match the catalog's voters.

@@ -75,7 +75,8 @@ func EndMigration(a *argonv1.Assignment, from *argonv1.Server, now time.Time, wh
 // drained server failed during the current drain. Otherwise it returns nil.
 func FailedDrainMigration(drained *argonv1.Server, a *argonv1.Assignment) *argonv1.MigrationReport {
 	last := a.GetLastMigration()
-	if last.GetFailure() == "" || last.GetFromServerId() != drained.GetMeta().GetId() || !proto.Equal(last.GetDrainSince(), drained.GetDrain().GetSince()) {
+	if last.GetFailure() == "" || last.GetFromServerId() != drained.GetMeta().GetId() ||
+		!proto.Equal(last.GetDrainSince(), drained.GetDrain().GetSince()) {
 		return nil
 	}
 	return last

@@ -73,7 +73,9 @@ func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID 
 	choose := func() ([]string, error) {
 		// Unlike a disk, a checkpoint's memory volume fills up immediately, so require free space
 		// for its full size.
-		return placement.PlaceReplicas(st, placement.Replicas{Count: int(replicas), NeedBytes: size, SizeBytes: size, Storage: v.GetStorage()})
+		return placement.PlaceReplicas(st, placement.Replicas{
+			Count: int(replicas), NeedBytes: size, SizeBytes: size, Storage: v.GetStorage(),
+		})
 	}
 	if err := driver.For(v).Place(v, choose, now); err != nil {
 		return nil, fmt.Errorf("create checkpoint volume: the disks have no capacity for the machine's memory dump: %w", err)
@@ -86,11 +88,14 @@ type CheckpointIDs struct{ Checkpoint, Memory string }
 
 // NewCheckpoint returns the records for a requested checkpoint and its memory volume. An empty name
 // defaults to the machine's name with a timestamp.
-func NewCheckpoint(st *catalog.State, m *argonv1.Machine, name string, purpose argonv1.CheckpointPurpose, ids CheckpointIDs, now time.Time) (*argonv1.Checkpoint, *argonv1.Volume, error) {
+func NewCheckpoint(
+	st *catalog.State, m *argonv1.Machine, name string, purpose argonv1.CheckpointPurpose, ids CheckpointIDs, now time.Time,
+) (*argonv1.Checkpoint, *argonv1.Volume, error) {
 	if purpose != argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			if v := st.Volumes.Get(id); !driver.Of(v).Snapshots {
-				return nil, nil, fmt.Errorf("disk %s is %s and does not support snapshots", v.GetMeta().GetName(), driver.For(v).Description().Name)
+				return nil, nil, fmt.Errorf("disk %s is %s and does not support snapshots",
+					v.GetMeta().GetName(), driver.For(v).Description().Name)
 			} else if v.GetMove() != nil {
 				return nil, nil, fmt.Errorf("disk %s is moving to another store", v.GetMeta().GetName())
 			} else if v.GetRestore() != nil {
@@ -132,7 +137,9 @@ func LastCheckpoint(st *catalog.State, machineID string) *argonv1.Checkpoint {
 	has := st.Machines.Get(machineID).GetSpec().GetVolumeIds()
 	for _, c := range slices.Backward(CheckpointsOf(st, machineID)) {
 		// The saved memory must not refer to a disk that the machine no longer has.
-		gone := slices.ContainsFunc(record.AsStarted(c.GetMachine()).GetSpec().GetVolumeIds(), func(id string) bool { return !slices.Contains(has, id) })
+		gone := slices.ContainsFunc(record.AsStarted(c.GetMachine()).GetSpec().GetVolumeIds(), func(id string) bool {
+			return !slices.Contains(has, id)
+		})
 		if !record.ForSuspend(c) && !gone && Unusable(st, c) == "" {
 			return c
 		}

@@ -161,7 +161,9 @@ func absent(st *catalog.State, serverID string) bool {
 // unreachable reports whether there are volumes, and none has an in-sync replica on a live server.
 func unreachable(st *catalog.State, volumes []*argonv1.Volume) bool {
 	live := func(r *argonv1.Replica) bool { return record.InSync(r) && placement.Alive(st, r.GetServerId()) }
-	return len(volumes) > 0 && !slices.ContainsFunc(volumes, func(v *argonv1.Volume) bool { return slices.ContainsFunc(v.GetReplicas(), live) })
+	return len(volumes) > 0 && !slices.ContainsFunc(volumes, func(v *argonv1.Volume) bool {
+		return slices.ContainsFunc(v.GetReplicas(), live)
+	})
 }
 
 // HasLocalVolume reports whether a machine has a volume that only one server can attach. The

@@ -160,7 +160,8 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 	m = record.AsStarted(m)                                                       // The destination guest must have identical hardware.
 	s, need := st.Servers.Get(serverID), placement.NeedOf(m)
 	need.Platform = hardware.RunningPlatform(m.GetSpec().GetModel(), m.GetStatus().GetAcceleration())
-	free, platform := placement.FreeFor(st, serverID, need), checkSamePlatform(need.Platform, st.Servers.Get(m.GetAssignment().GetServerId()), s)
+	free, platform := placement.FreeFor(st, serverID, need),
+		checkSamePlatform(need.Platform, st.Servers.Get(m.GetAssignment().GetServerId()), s)
 	through, processor := bridgedNetworks(st, m), record.ProcessorFits(m.GetAssignment().GetActiveHardware(), s)
 	machineType := cmp.Or(record.MachineVersionFits(record.MachineVersion(m.GetStatus().GetMachineType()), s),
 		record.RevisionFits(m.GetAssignment().GetActiveHardware(), s))
@@ -184,7 +185,8 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 		return errors.New("the machine is in a network, and the server does not support networks")
 	case missing >= 0:
 		return fmt.Errorf("the server has no %s, which the machine's network requires", record.BridgedRequirement(through[missing]))
-	case m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM && s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM:
+	case m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM &&
+		s.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM:
 		return errors.New("the machine runs on KVM, which the server does not support")
 	case hardware.TPM(m.GetSpec().GetModel()) && !record.HasCapability(s, record.CapTPM):
 		return errors.New("the machine has a TPM, which the server does not support: install swtpm there")
@@ -233,11 +235,13 @@ func Reassign(l *placement.Ledger, m *argonv1.Machine, serverID string) {
 func checkSamePlatform(p hardware.Platform, from, to *argonv1.Server) error {
 	switch source, target := record.ServerArchitecture(from), record.ServerArchitecture(to); {
 	case source != target:
-		return fmt.Errorf("a live migration cannot cross architectures (from an %s server to an %s server): stop the machine to move it", record.FormatEnum(source), record.FormatEnum(target))
+		return fmt.Errorf("a live migration cannot cross architectures (from an %s server to an %s server): stop the machine to move it",
+			record.FormatEnum(source), record.FormatEnum(target))
 	case p.RunsOn(to):
 		return nil
 	case p.OnlyXen:
-		return fmt.Errorf("the server lacks %s, and a live migration cannot cross hypervisors: stop the machine to move it", p.Requirement())
+		return fmt.Errorf("the server lacks %s, and a live migration cannot cross hypervisors: stop the machine to move it",
+			p.Requirement())
 	}
 	return fmt.Errorf("the server lacks %s", p.Requirement())
 }

@@ -65,7 +65,9 @@ func reserveWithin(l *placement.Ledger, effort int) *argonv1.SpareCapacity {
 		zone, _, _ := strings.Cut(s.Server.GetZone(), "/")
 		servers, zones[zone] = append(servers, []string{id}), append(zones[zone], id)
 	}
-	t := &reserve{ledger: l, left: effort / 10} // If there are too many machines to compute a margin, use a small budget: the search can then only find a failure that does not fit.
+	// If there are too many machines to compute a margin, use a small budget: the search can then only find
+	// a failure that does not fit.
+	t := &reserve{ledger: l, left: effort / 10}
 	if demandCost := st.Machines.Len() * demandEffort; demandCost <= effort/2 {
 		t.margin, t.left = l.Margin(), effort-demandCost
 		for _, ids := range servers {

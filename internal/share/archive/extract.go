@@ -151,7 +151,9 @@ func setAttributes(at string, h *tar.Header) error {
 		err = os.Chmod(at, h.FileInfo().Mode())
 	}
 	modified, rangeErr := unix.TimeToTimespec(h.ModTime)
-	return cmp.Or(err, rangeErr, os.NewSyscallError("utimensat", unix.UtimesNanoAt(unix.AT_FDCWD, at, []unix.Timespec{modified, modified}, unix.AT_SYMLINK_NOFOLLOW)))
+	return cmp.Or(err, rangeErr,
+		os.NewSyscallError("utimensat",
+			unix.UtimesNanoAt(unix.AT_FDCWD, at, []unix.Timespec{modified, modified}, unix.AT_SYMLINK_NOFOLLOW)))
 }
 
 // Overlapping returns the names of the files for whose content overlaps returns true. The arguments of

@@ -54,7 +54,10 @@ func runHelper(ctx context.Context, req request, output io.Writer, produce func(
 	cmd := exec.CommandContext(ctx, "/proc/self/exe", HelperCommand)
 	cmd.Stdout, cmd.Stderr = output, &stderr
 	// The PID namespace ends ceph-fuse with the helper, and the mount namespace then releases the mount.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWUTS, Unshareflags: unix.CLONE_NEWNS, Setpgid: true, Pdeathsig: unix.SIGKILL}
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWUTS, Unshareflags: unix.CLONE_NEWNS, Setpgid: true,
+		Pdeathsig: unix.SIGKILL,
+	}
 	// The helper cannot exit while ceph-fuse holds one of its requests.
 	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
 	input, err := cmd.StdinPipe()

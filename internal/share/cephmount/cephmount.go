@@ -100,7 +100,8 @@ func mountInKernel(m share.Mount, dir string) error {
 		flags |= unix.MS_RDONLY
 	}
 	// With noshare, each mount has its own session, which can be evicted alone.
-	options := fmt.Sprintf("name=%s,secret=%s,mds_namespace=%s,ms_mode=prefer-secure,mount_timeout=15,noshare,noacl", m.Ceph.User, m.Ceph.Key, m.Ceph.FileSystem)
+	options := fmt.Sprintf("name=%s,secret=%s,mds_namespace=%s,ms_mode=prefer-secure,mount_timeout=15,noshare,noacl",
+		m.Ceph.User, m.Ceph.Key, m.Ceph.FileSystem)
 	return unix.Mount(strings.Join(monitors, ",")+":"+m.Ceph.Path, dir, "ceph", flags, options)
 }
 

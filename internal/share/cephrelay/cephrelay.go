@@ -118,7 +118,8 @@ func (r *Relay) forward(ctx context.Context, inside *net.TCPConn) {
 // mayBeCeph reports whether a destination may be a Ceph daemon. The redirect is no proof of that,
 // because the file server can change its own nftables rules.
 func (r *Relay) mayBeCeph(to netip.AddrPort) bool {
-	return to.Addr().IsGlobalUnicast() && slices.ContainsFunc(r.ports, func(p firewall.PortRange) bool { return p.First <= to.Port() && to.Port() <= p.Last })
+	return to.Addr().IsGlobalUnicast() &&
+		slices.ContainsFunc(r.ports, func(p firewall.PortRange) bool { return p.First <= to.Port() && to.Port() <= p.Last })
 }
 
 // originalDestination returns the address that a redirected connection was made to. Package unix has
@@ -132,7 +133,8 @@ func originalDestination(conn *net.TCPConn) (to netip.AddrPort, err error) {
 		if v4, err := unix.GetsockoptIPv6Mreq(int(fd), unix.SOL_IP, unix.SO_ORIGINAL_DST); err == nil {
 			to = netip.AddrPortFrom(netip.AddrFrom4([4]byte(v4.Multiaddr[4:8])), binary.BigEndian.Uint16(v4.Multiaddr[2:]))
 		} else if v6, err := unix.GetsockoptIPv6MTUInfo(int(fd), unix.SOL_IPV6, unix.SO_ORIGINAL_DST); err == nil {
-			to = netip.AddrPortFrom(netip.AddrFrom16(v6.Addr.Addr), binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, v6.Addr.Port)))
+			to = netip.AddrPortFrom(netip.AddrFrom16(v6.Addr.Addr),
+				binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, v6.Addr.Port)))
 		}
 	})
 	if err == nil && !to.IsValid() {

@@ -78,7 +78,9 @@ func cephBackend(a *share.CephAccess) (backend, error) {
 
 // measureSubvolume reads the recursive statistics that the metadata server keeps.
 func measureSubvolume() (u share.Usage, err error) {
-	for name, to := range map[string]*uint64{"ceph.dir.rbytes": &u.UsedBytes, "ceph.quota.max_bytes": &u.TotalBytes, "ceph.dir.rentries": &u.Files} {
+	for name, to := range map[string]*uint64{
+		"ceph.dir.rbytes": &u.UsedBytes, "ceph.quota.max_bytes": &u.TotalBytes, "ceph.dir.rentries": &u.Files,
+	} {
 		var value [32]byte
 		n, err := unix.Getxattr(share.SubvolumeDir, name, value[:])
 		if err == nil {

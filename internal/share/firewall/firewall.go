@@ -73,7 +73,10 @@ func Redirect(ports []PortRange, to netip.AddrPort) error {
 			&expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(family), RegAddrMin: 1, RegProtoMin: 2},
 		})
 	}
-	return replace("argon_relay", &nftables.Chain{Name: "output", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookOutput, Priority: nftables.ChainPriorityNATDest}, rules)
+	return replace("argon_relay", &nftables.Chain{
+		Name: "output", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookOutput,
+		Priority: nftables.ChainPriorityNATDest,
+	}, rules)
 }
 
 func filterChain(hook *nftables.ChainHook) *nftables.Chain {
@@ -120,7 +123,10 @@ func from(p netip.Prefix) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1}, equals([]byte{family}),
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: size},
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: size, Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen()), Xor: make([]byte, size)},
+		&expr.Bitwise{
+			SourceRegister: 1, DestRegister: 1, Len: size, Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen()),
+			Xor: make([]byte, size),
+		},
 		equals(p.Masked().Addr().AsSlice()),
 	}
 }

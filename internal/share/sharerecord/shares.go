@@ -63,8 +63,12 @@ func Mounts(st *catalog.State, m *argonv1.Machine) (list []share.Mount, err erro
 			return nil, fmt.Errorf("share %s has no file server", use.GetName())
 		}
 		// A direct mount bypasses the export, so it must enforce the share's setting itself.
-		readOnly := use.GetReadOnly() || m.GetInstanceOf() != nil && InCeph(st, use.GetName()) && Settings(Named(st, use.GetName())).GetReadOnly()
-		list = append(list, share.Mount{Name: use.GetName(), Address: addresses[0], Path: use.GetPath(), ReadOnly: readOnly, Seed: use.GetSeed() && CanSeed(st, use)})
+		readOnly := use.GetReadOnly() ||
+			m.GetInstanceOf() != nil && InCeph(st, use.GetName()) && Settings(Named(st, use.GetName())).GetReadOnly()
+		list = append(list, share.Mount{
+			Name: use.GetName(), Address: addresses[0], Path: use.GetPath(), ReadOnly: readOnly,
+			Seed: use.GetSeed() && CanSeed(st, use),
+		})
 	}
 	return list, nil
 }
@@ -94,10 +98,13 @@ func Export(st *catalog.State, fileServer *argonv1.Machine) share.Export {
 		if m.GetInstanceOf() != nil && InCeph(st, name) {
 			continue // the instance mounts the subvolume directly
 		}
-		writes := slices.ContainsFunc(m.GetSpec().GetShares(), func(use *argonv1.ShareMount) bool { return use.GetName() == name && !use.GetReadOnly() })
+		writes := slices.ContainsFunc(m.GetSpec().GetShares(), func(use *argonv1.ShareMount) bool {
+			return use.GetName() == name && !use.GetReadOnly()
+		})
 		for _, a := range Addresses(m, NetworkID(fileServer.GetSpec())) {
 			e.Clients = append(e.Clients, share.Client{
-				Prefix: netip.PrefixFrom(a, a.BitLen()), ReadOnly: !writes || settings.GetReadOnly(), Workload: true, ServerID: m.GetAssignment().GetServerId(),
+				Prefix: netip.PrefixFrom(a, a.BitLen()), ReadOnly: !writes || settings.GetReadOnly(), Workload: true,
+				ServerID:    m.GetAssignment().GetServerId(),
 				MigrationID: m.GetAssignment().GetLastMigration().GetId(),
 			})
 		}

@@ -145,7 +145,8 @@ func (d *Disk) find() (device uint64, own bool, err error) {
 }
 
 func (d *Disk) markUnmounted() {
-	d.MarkMissing(fmt.Sprintf("the disk is no longer mounted: mount it and restart the server or, if it is permanently gone, delete %s before restarting", d.mark))
+	d.MarkMissing(fmt.Sprintf("the disk is no longer mounted: mount it and restart the server or, if it is permanently gone, delete %s before restarting",
+		d.mark))
 }
 
 // MarkMissing takes the disk out of use until the daemon restarts, for the given reason.
@@ -167,7 +168,8 @@ func (d *Disk) State() *argonv1.Disk {
 		problem = cmp.Or(problem, "the disk responds much more slowly than usual")
 	}
 	return &argonv1.Disk{
-		Id: d.entry.ID, Name: d.entry.Name, Class: d.entry.Class, Path: d.path, Problem: problem, Hardware: cmp.Or(d.hardware.String(), d.entry.Hardware),
+		Id: d.entry.ID, Name: d.entry.Name, Class: d.entry.Class, Path: d.path, Problem: problem,
+		Hardware: cmp.Or(d.hardware.String(), d.entry.Hardware),
 	}
 }
 

@@ -206,10 +206,12 @@ func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err
 		case err != nil || dir != fmt.Sprintf("%s/%d", sb.VolumeID, sb.ReplicaID):
 			continue
 		case sb.ClusterID != d.owner.ClusterID:
-			return nil, fmt.Errorf("%w (ID %q), which may have no other copy of the data: add the disk to a server of that cluster", volume.ErrForeignDisk, sb.ClusterID)
+			return nil, fmt.Errorf("%w (ID %q), which may have no other copy of the data: add the disk to a server of that cluster",
+				volume.ErrForeignDisk, sb.ClusterID)
 		}
 		r := &argonv1.FoundReplica{
-			VolumeId: sb.VolumeID, ReplicaId: sb.ReplicaID, SealedEpoch: sb.SealedEpoch, Incarnation: sb.Incarnation, Based: sb.Base != layer.BaseRef{},
+			VolumeId: sb.VolumeID, ReplicaId: sb.ReplicaID, SealedEpoch: sb.SealedEpoch, Incarnation: sb.Incarnation,
+			Based: sb.Base != layer.BaseRef{},
 		}
 		for _, l := range sb.Layers {
 			if l.Snapshot != 0 {

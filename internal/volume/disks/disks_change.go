@@ -62,7 +62,8 @@ func (d *Disks) Inspect(ctx context.Context, path string) (found *argonv1.AddDis
 	case err != nil:
 		return nil, err
 	case found.GetLabel() != nil:
-		found.Found = fmt.Sprintf("an Argon disk of %s with %s", humanize.IBytes(uint64(size)), english.Plural(len(found.GetReplicas()), "replica", ""))
+		found.Found = fmt.Sprintf("an Argon disk of %s with %s",
+			humanize.IBytes(uint64(size)), english.Plural(len(found.GetReplicas()), "replica", ""))
 	case size < minDiskBytes:
 		return nil, fmt.Errorf("size %s is below the minimum disk size of %s", humanize.IBytes(uint64(size)), humanize.IBytes(minDiskBytes))
 	case device:
@@ -114,11 +115,15 @@ func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 		return found, err
 	}
 	label := found.GetLabel()
-	a := diskEntry{Name: d.nameFor(label, recorded), Root: path, ID: cmp.Or(label.GetId(), uuid.NewString()), Class: cmp.Or(class, label.GetClass())}
+	a := diskEntry{
+		Name: d.nameFor(label, recorded), Root: path, ID: cmp.Or(label.GetId(), uuid.NewString()),
+		Class: cmp.Or(class, label.GetClass()),
+	}
 	if slices.ContainsFunc(d.All(), func(disk *Disk) bool { return disk.entry.ID == a.ID && disk.used }) {
 		return nil, fmt.Errorf("the disk has the same ID as disk %s, which has been in use since this server started: to add the same disk again, restart the server", a.Name)
 	}
-	if err := d.prepare(context.WithoutCancel(ctx), &a, found); err != nil { // Ignore cancellation, because the next attempt would reject a partly created file system.
+	if err := d.prepare(context.WithoutCancel(ctx), &a, found); err != nil {
+		// Ignore cancellation, because the next attempt would reject a partly created file system.
 		if label == nil {
 			a.release()
 		}
@@ -147,7 +152,8 @@ func (d *Disks) prepare(ctx context.Context, a *diskEntry, found *argonv1.AddDis
 	if device := a.Root; st.Mode&unix.S_IFMT == unix.S_IFBLK {
 		on, a.Device, a.Root = st.Rdev, true, filepath.Join(d.dir, a.Name)
 		if found.GetFormats() {
-			if _, err := runTool(ctx, "xfsprogs", "mkfs.xfs", "-q", "-L", fileSystemLabel, "-m", "reflink=1,uuid="+a.ID, device); err != nil {
+			if _, err := runTool(ctx, "xfsprogs", "mkfs.xfs", "-q", "-L", fileSystemLabel, "-m", "reflink=1,uuid="+a.ID,
+				device); err != nil {
 				return err
 			}
 		}
@@ -248,7 +254,10 @@ func (d *Disks) Remove(name string, end func()) error {
 		return nil
 	}
 	disk := all[i]
-	if err := d.write(diskList{d.list.Count, slices.DeleteFunc(slices.Clone(d.list.Disks), func(a diskEntry) bool { return a.Name == name })}); err != nil {
+	err := d.write(diskList{
+		d.list.Count, slices.DeleteFunc(slices.Clone(d.list.Disks), func(a diskEntry) bool { return a.Name == name }),
+	})
+	if err != nil {
 		return err
 	}
 	release := func() {

@@ -69,7 +69,8 @@ func (p Pass) planImages(v *argonv1.Volume) {
 		return
 	}
 	v.MaintenanceServerId = p.chooseMaintenanceServer(v)
-	if v.GetMaintenanceServerId() == "" || slices.ContainsFunc(v.GetRbdImages(), func(i *argonv1.RbdImage) bool { return !record.RBDReady(i) }) {
+	if v.GetMaintenanceServerId() == "" ||
+		slices.ContainsFunc(v.GetRbdImages(), func(i *argonv1.RbdImage) bool { return !record.RBDReady(i) }) {
 		p.Wait()
 	}
 }
@@ -81,7 +82,8 @@ func (p Pass) chooseMaintenanceServer(v *argonv1.Volume) string {
 	if i := record.RBDImage(v); i.GetState() == record.RBDCreating && i.GetBaseImageId() != "" {
 		preferred = lineage.BaseServers(p.State, v)
 	}
-	for _, id := range slices.Concat(preferred, []string{v.GetMaintenanceServerId(), v.GetAttachment().GetServerId()}, record.ReplicaServers(v)) {
+	for _, id := range slices.Concat(preferred, []string{v.GetMaintenanceServerId(), v.GetAttachment().GetServerId()},
+		record.ReplicaServers(v)) {
 		if p.canMaintain(id) {
 			return id
 		}
@@ -158,7 +160,10 @@ func imageWarnings(v *argonv1.Volume) []*argonv1.Hint {
 		return []*argonv1.Hint{record.Hintf("volume %s: %s", v.GetMeta().GetName(), problem)}
 	}
 	if m := v.GetMove(); m.GetProblem() != "" {
-		return []*argonv1.Hint{record.Hintf("volume %s: the move to store %s is delayed: %s", v.GetMeta().GetName(), m.GetStore(), m.GetProblem())}
+		return []*argonv1.Hint{
+			record.Hintf("volume %s: the move to store %s is delayed: %s",
+				v.GetMeta().GetName(), m.GetStore(), m.GetProblem()),
+		}
 	}
 	return nil
 }

@@ -52,7 +52,9 @@ func Evacuated(s *argonv1.Server) bool {
 func ReplacementCopies(st *catalog.State, v *argonv1.Volume) iter.Seq2[string, string] {
 	p := Pass{State: st}
 	return func(yield func(from, to string) bool) {
-		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return record.InSync(r) && (r.GetMoving() || p.mustEvacuate(v, r)) })
+		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+			return record.InSync(r) && (r.GetMoving() || p.mustEvacuate(v, r))
+		})
 		for _, r := range v.GetReplicas() {
 			if i >= 0 && !record.InSync(r) && !record.BeingRemoved(r) && p.working(r) && !p.mustEvacuate(v, r) {
 				if !yield(v.GetReplicas()[i].GetServerId(), r.GetServerId()) {

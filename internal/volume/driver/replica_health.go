@@ -62,11 +62,14 @@ func (replicaStore) Health(st *catalog.State, v *argonv1.Volume) (health argonv1
 	case set == 0 && v.GetEpoch() == 0:
 		return beingCreated, creatingAdvice(st, v, making)
 	case set == 0:
-		return unavailable, record.Hint("no replica is in sync", remedy(argonv1.RemedyAction_REMEDY_ACTION_PROMOTE, "volume", name, "stale"))
+		return unavailable, record.Hint("no replica is in sync",
+			remedy(argonv1.RemedyAction_REMEDY_ACTION_PROMOTE, "volume", name, "stale"))
 	case alive == 0 && len(bad) > 0:
-		return degraded, record.Hintf("in sync only on %s, whose disk failed or is missing: repair or reconnect that disk; it holds the only current data", strings.Join(slices.Concat(bad, away), ", "))
+		return degraded, record.Hintf("in sync only on %s, whose disk failed or is missing: repair or reconnect that disk; it holds the only current data",
+			strings.Join(slices.Concat(bad, away), ", "))
 	case alive == 0 && !slices.ContainsFunc(record.InSyncSet(v), func(r *argonv1.Replica) bool { return st.Servers.Has(r.GetServerId()) }):
-		return unavailable, record.Hint("in sync only on a server that was removed", remedy(argonv1.RemedyAction_REMEDY_ACTION_ADD_DISK, "disk", "", "orphaned"))
+		return unavailable, record.Hint("in sync only on a server that was removed",
+			remedy(argonv1.RemedyAction_REMEDY_ACTION_ADD_DISK, "disk", "", "orphaned"))
 	case alive == 0:
 		return unavailable, record.Hintf("in sync only on %s, which is down: start that server", strings.Join(away, ", "))
 	case alive >= wanted:
@@ -89,12 +92,14 @@ func lostLocalVolumeAdvice(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
 	if Of(v).Replication || st.Servers.Has(Home(v)) {
 		return nil
 	}
-	return record.Hint("its server has left the cluster, and no other server has its data", remedy(argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, "volume", v.GetMeta().GetName(), ""))
+	return record.Hint("its server has left the cluster, and no other server has its data",
+		remedy(argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, "volume", v.GetMeta().GetName(), ""))
 }
 
 func creatingAdvice(st *catalog.State, v *argonv1.Volume, making []string) *argonv1.Hint {
 	if id := v.GetBase().GetImageId(); id != "" && st.Images.Get(id) == nil {
-		return record.Hint("its image no longer exists", remedy(argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, "volume", v.GetMeta().GetName(), ""))
+		return record.Hint("its image no longer exists",
+			remedy(argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, "volume", v.GetMeta().GetName(), ""))
 	}
 	if len(making) == 0 {
 		return record.Hint("no server has enough free space: add servers with free disk")
@@ -105,7 +110,8 @@ func creatingAdvice(st *catalog.State, v *argonv1.Volume, making []string) *argo
 // scrubAdvice reports mismatches that the last scrub could not resolve and that need an operator.
 func scrubAdvice(v *argonv1.Volume) *argonv1.Hint {
 	if n := v.GetScrub().GetUnresolved(); n > 0 {
-		return record.Hint(fmt.Sprintf("the last scrub found %s that differ between replicas, and cannot determine which is correct", english.Plural(int(n), "region", "")),
+		return record.Hint(fmt.Sprintf("the last scrub found %s that differ between replicas, and cannot determine which is correct",
+			english.Plural(int(n), "region", "")),
 			remedy(argonv1.RemedyAction_REMEDY_ACTION_LIST_EVENTS, "volume", v.GetMeta().GetName(), "scrub"))
 	}
 	return nil
@@ -137,7 +143,8 @@ func (s replicaStore) Warnings(st *catalog.State, v *argonv1.Volume) []*argonv1.
 	var w []*argonv1.Hint
 	if v.GetDesiredReplicas() == 1 && !v.GetRemoving() && s.Capabilities().Replication {
 		if health, _ := s.Health(st, v); health != degraded && health != unavailable {
-			w = append(w, record.Hintf("volume %s has one replica: it is lost with server %s if that server fails", v.GetMeta().GetName(), serverName(st, onlyServer(v))))
+			w = append(w, record.Hintf("volume %s has one replica: it is lost with server %s if that server fails",
+				v.GetMeta().GetName(), serverName(st, onlyServer(v))))
 		}
 	}
 	return slices.Concat(w, placeWarnings(st, v), imageWarnings(v))
@@ -156,7 +163,8 @@ func (replicaStore) CreationWarnings(st *catalog.State, v *argonv1.Volume) []str
 	if advice := lostLocalVolumeAdvice(st, v); advice != nil {
 		w = append(w, fmt.Sprintf("volume %s: %s", name, advice.GetText()))
 	} else if have, want := len(v.GetReplicas()), int(v.GetDesiredReplicas()); have < want {
-		w = append(w, fmt.Sprintf("volume %s has %d of %d replicas: the rest will be created when servers with enough free space join", name, have, want))
+		w = append(w, fmt.Sprintf("volume %s has %d of %d replicas: the rest will be created when servers with enough free space join",
+			name, have, want))
 	}
 	return w
 }
@@ -191,7 +199,8 @@ func placeAdvice(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
 }
 
 func describePendingMove(st *catalog.State, r *argonv1.Replica) *argonv1.Hint {
-	return record.Hintf("replica %d will leave disk %s of server %s once a replacement is created in a permitted location", r.GetId(), record.DiskOf(r), serverName(st, r.GetServerId()))
+	return record.Hintf("replica %d will leave disk %s of server %s once a replacement is created in a permitted location",
+		r.GetId(), record.DiskOf(r), serverName(st, r.GetServerId()))
 }
 
 // placeWarnings warns about two kinds of misplaced replica. One is a replica on a server that lacks

@@ -72,12 +72,13 @@ func (p Pass) planRemoval(v *argonv1.Volume) (done bool) {
 func (p Pass) needsReplacement(v *argonv1.Volume, r *argonv1.Replica) bool {
 	s := p.State.Servers.Get(r.GetServerId())
 	leaves := func(r *argonv1.Replica) bool { return r.GetMoving() || record.Misplaced(s, v, r) }
-	return p.LostPastGrace(r.GetServerId()) || Evacuated(s) || leaves(r) || slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
-		if o == r || o.GetServerId() != r.GetServerId() || record.BeingRemoved(o) || leaves(o) {
-			return false
-		}
-		return record.InSync(o) && !record.InSync(r) || record.InSync(o) == record.InSync(r) && o.GetId() < r.GetId()
-	})
+	return p.LostPastGrace(r.GetServerId()) || Evacuated(s) || leaves(r) ||
+		slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
+			if o == r || o.GetServerId() != r.GetServerId() || record.BeingRemoved(o) || leaves(o) {
+				return false
+			}
+			return record.InSync(o) && !record.InSync(r) || record.InSync(o) == record.InSync(r) && o.GetId() < r.GetId()
+		})
 }
 
 // dropOrphanReplicas removes the records of replicas whose servers have left the cluster, because

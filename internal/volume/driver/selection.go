@@ -101,5 +101,6 @@ func CheckClient(st *catalog.State, v *argonv1.Volume, serverID string) error {
 	if !NeedsClient(v) || HasClient(st.Servers.Get(serverID)) {
 		return nil
 	}
-	return fmt.Errorf("server %s cannot attach volume %s in Ceph: this requires %s", serverName(st, serverID), v.GetMeta().GetName(), ClientRequirement)
+	return fmt.Errorf("server %s cannot attach volume %s in Ceph: this requires %s",
+		serverName(st, serverID), v.GetMeta().GetName(), ClientRequirement)
 }

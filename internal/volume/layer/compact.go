@@ -282,7 +282,8 @@ func (f *Files) DropLayer() error {
 		return err
 	}
 	upper := c.layers[i+1]
-	next := newChain(entries, slices.Delete(slices.Clone(c.layers), i+1, i+2), slices.Delete(slices.Clone(c.slots), i+1, i+2), c.base, c.stamps, c.where)
+	next := newChain(entries, slices.Delete(slices.Clone(c.layers), i+1, i+2),
+		slices.Delete(slices.Clone(c.slots), i+1, i+2), c.base, c.stamps, c.where)
 	f.replace(next.withoutUnneededMap())
 	f.compacting = cursor{}
 	_ = upper.close()

@@ -230,7 +230,8 @@ func (f *Files) Repair(v *View, off int64, p []byte) error {
 			case err != nil:
 				return err
 			case differs && l == nil:
-				return fmt.Errorf("data at offset %d belongs to the base image or snapshot, which must be repaired: %w", s.from, volume.ErrDamaged)
+				return fmt.Errorf("data at offset %d belongs to the base image or snapshot, which must be repaired: %w",
+					s.from, volume.ErrDamaged)
 			case differs:
 				written[l] = true
 				if err := putThin(l.data, s.from, p[s.from-off:s.to-off]); err != nil {

@@ -104,9 +104,12 @@ func ImageUsers(st *catalog.State, imageID string) []string {
 func BaseServers(st *catalog.State, v *argonv1.Volume) []string {
 	if id := v.GetBase().GetVolumeId(); id != "" {
 		parent := st.Volumes.Get(id)
-		return slices.DeleteFunc(record.SnapshotServers(parent, record.Snapshot(parent, v.GetBase().GetSnapshotId())), func(on string) bool {
-			return !record.AnyDisk(st.Servers.Get(on), func(d *argonv1.Disk) bool { return record.DiskHealthy(d) && HasParent(st, v, on, record.DiskName(d)) })
-		})
+		return slices.DeleteFunc(record.SnapshotServers(parent, record.Snapshot(parent, v.GetBase().GetSnapshotId())),
+			func(on string) bool {
+				return !record.AnyDisk(st.Servers.Get(on), func(d *argonv1.Disk) bool {
+					return record.DiskHealthy(d) && HasParent(st, v, on, record.DiskName(d))
+				})
+			})
 	}
 	var ids []string
 	for _, c := range st.Images.Get(v.GetBase().GetImageId()).GetCopies() {

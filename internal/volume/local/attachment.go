@@ -71,7 +71,8 @@ func newAttachment(s *Store, v *argonv1.Volume) *attachment {
 	a := &attachment{
 		store: s, id: v.GetMeta().GetId(), name: v.GetMeta().GetName(), epoch: v.GetEpoch(),
 		slots: make(chan struct{}, maxInFlight), pending: map[*volume.Request]bool{},
-		noted: map[string]bool{}, opened: make(chan struct{}), ready: make(chan struct{}), done: make(chan struct{}), idle: make(chan struct{}),
+		noted: map[string]bool{}, opened: make(chan struct{}), ready: make(chan struct{}), done: make(chan struct{}),
+		idle: make(chan struct{}),
 	}
 	a.markReady = sync.OnceFunc(func() { close(a.ready) })
 	a.size.Store(int64(v.GetSizeBytes()))

@@ -96,7 +96,8 @@ func accessTo(v *argonv1.Volume, peer Peer, epoch uint64) (replica.Access, error
 	case peer.MayInspect:
 		return replica.Access{Epoch: v.GetEpoch()}, nil
 	}
-	return replica.Access{}, fmt.Errorf("volume %s is not attached to server %s in epoch %d: %w", v.GetMeta().GetId(), peer.ServerID, epoch, replica.ErrDenied)
+	return replica.Access{}, fmt.Errorf("volume %s is not attached to server %s in epoch %d: %w",
+		v.GetMeta().GetId(), peer.ServerID, epoch, replica.ErrDenied)
 }
 
 // checkSize returns an error if size exceeds both the volume's current size and its desired size.

@@ -95,7 +95,10 @@ func choose(set []Member, answers map[uint32]replicaProbe, clean, mayWait bool) 
 	case len(changed) == len(set):
 		return choice{keep: changed[:1], restarted: true}
 	case len(failed) > 0 && len(failed)+len(changed) == len(set):
-		return choice{err: fmt.Errorf("%d replicas failed, %d restarted with unflushed writes: %w", len(failed), len(changed), ErrReplicasLost)}
+		return choice{
+			err: fmt.Errorf("%d replicas failed, %d restarted with unflushed writes: %w",
+				len(failed), len(changed), ErrReplicasLost),
+		}
 	}
 	return choice{wait: true}
 }

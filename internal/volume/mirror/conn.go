@@ -79,7 +79,8 @@ func newReplicaConn(ctx context.Context, nc net.Conn, g wire.Greeting, session u
 // wrapConn takes ownership of nc. The connection carries messages once it has been started.
 func wrapConn(nc net.Conn, session uint64) *replicaConn {
 	return &replicaConn{
-		session: session, nc: nc, corked: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10), out: bufio.NewWriterSize(nc, 64<<10), done: make(chan struct{}), written: make(chan struct{}),
+		session: session, nc: nc, corked: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10),
+		out: bufio.NewWriterSize(nc, 64<<10), done: make(chan struct{}), written: make(chan struct{}),
 		queue: make(chan *Message, localQueue), pending: map[uint64]*Message{},
 	}
 }

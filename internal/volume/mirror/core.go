@@ -307,7 +307,8 @@ func (c *Core) Deposed(now time.Duration, err error) []Effect {
 func (c *Core) RecordChanged(now time.Duration, v *argonv1.Volume) []Effect {
 	return c.event(now, func() {
 		if v.GetEpoch() > c.cfg.Epoch {
-			c.end(fmt.Errorf("volume %s is in epoch %d, but this primary has epoch %d: %w", v.GetMeta().GetName(), v.GetEpoch(), c.cfg.Epoch, volume.ErrDeposed), false)
+			c.end(fmt.Errorf("volume %s is in epoch %d, but this primary has epoch %d: %w",
+				v.GetMeta().GetName(), v.GetEpoch(), c.cfg.Epoch, volume.ErrDeposed), false)
 			return
 		}
 		if v.GetEpoch() == c.cfg.Epoch {

@@ -55,7 +55,10 @@ type localLink struct {
 
 // NewLocalLink returns a Link that takes ownership of a local session.
 func NewLocalLink(s Session) Link {
-	l := &localLink{session: s, depth: volume.QueueDepth(), queue: make(chan *Message, localQueue), done: make(chan struct{}), closing: make(chan struct{})}
+	l := &localLink{
+		session: s, depth: volume.QueueDepth(), queue: make(chan *Message, localQueue), done: make(chan struct{}),
+		closing: make(chan struct{}),
+	}
 	l.wg.Go(func() {
 		select {
 		case <-s.Hangs():

@@ -122,7 +122,10 @@ func (c *Core) Submit(now time.Duration, r *volume.Request) []Effect {
 			return
 		}
 		if r.Off < 0 || r.Len < 0 || r.Off%volume.SectorSize != 0 || r.Len%volume.SectorSize != 0 || r.Off > c.cfg.Size-r.Len {
-			c.emit(Effect{Complete: r, Err: fmt.Errorf("%s of %d bytes at %d in a volume of %d bytes: %w", r.Op, r.Len, r.Off, c.cfg.Size, volume.ErrRange)})
+			c.emit(Effect{
+				Complete: r, Err: fmt.Errorf("%s of %d bytes at %d in a volume of %d bytes: %w",
+					r.Op, r.Len, r.Off, c.cfg.Size, volume.ErrRange),
+			})
 			return
 		}
 		c.lastRequest = c.now
@@ -403,12 +406,16 @@ func (c *Core) noteFull(o *op, p *peer) {
 	// A Prepare message is part of taking a snapshot, and no client request waits for it. Only the
 	// snapshot is therefore delayed.
 	if s := c.take.snapshot; o.verb == wire.Prepare && s != nil {
-		c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(s.GetId()), "snapshot %s is delayed: replica %d is out of space or at its layer limit; delete snapshots or free space on its server", s.GetName(), p.id)
+		c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(s.GetId()),
+			"snapshot %s is delayed: replica %d is out of space or at its layer limit; delete snapshots or free space on its server",
+			s.GetName(), p.id)
 		return
 	}
 	if o.verb == wire.Resize {
-		c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "growth-delayed", fmt.Sprint(o.len), "resize to %d bytes is delayed: replica %d is out of space; free space on its server", o.len, p.id)
+		c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "growth-delayed", fmt.Sprint(o.len),
+			"resize to %d bytes is delayed: replica %d is out of space; free space on its server", o.len, p.id)
 		return
 	}
-	c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "volume-full", "", "replica %d is out of space and writes are waiting; free space on its server", p.id)
+	c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "volume-full", "",
+		"replica %d is out of space and writes are waiting; free space on its server", p.id)
 }

@@ -310,7 +310,8 @@ func (c *Core) PeerAhead(now time.Duration, id uint32, sealed uint64) []Effect {
 		if c.breaks(BreakIgnoreAhead) {
 			return
 		}
-		c.end(fmt.Errorf("replica %d has seen epoch %d, but the catalog has epoch %d, so a replica must be promoted: %w", id, sealed, c.cfg.Epoch, ErrCatalogBehind), false)
+		c.end(fmt.Errorf("replica %d has seen epoch %d, but the catalog has epoch %d, so a replica must be promoted: %w",
+			id, sealed, c.cfg.Epoch, ErrCatalogBehind), false)
 	})
 }
 

@@ -64,7 +64,8 @@ func Take(v *argonv1.Volume, h volume.Primary, now time.Time) (wasClean bool, er
 		return false, fmt.Errorf("volume %s has moved to store %s", v.GetMeta().GetName(), v.GetStoreName())
 	}
 	if len(inSyncMembers(v)) == 0 && !v.GetRemoving() {
-		return false, fmt.Errorf("volume %s has no in-sync replica yet: wait for one to be created, or promote a stale replica", v.GetMeta().GetName())
+		return false, fmt.Errorf("volume %s has no in-sync replica yet: wait for one to be created, or promote a stale replica",
+			v.GetMeta().GetName())
 	}
 	if wasClean, err = volume.Take(v, h, now); err != nil {
 		return false, err
@@ -93,7 +94,8 @@ func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
 		return nil
 	}
 	if v.GetEpoch() != p.Epoch || v.GetAttachment() == nil {
-		return fmt.Errorf("volume %s is in epoch %d, but this primary has epoch %d: %w", v.GetMeta().GetName(), v.GetEpoch(), p.Epoch, volume.ErrDeposed)
+		return fmt.Errorf("volume %s is in epoch %d, but this primary has epoch %d: %w",
+			v.GetMeta().GetName(), v.GetEpoch(), p.Epoch, volume.ErrDeposed)
 	}
 	if record.External(v) && !anyRemains(v, p.InSync) {
 		// A move keeps the epoch, so the epoch does not reject the attachment of a discarded copy.
@@ -233,7 +235,8 @@ func Promote(v *argonv1.Volume, m Member, sealed uint64, now time.Time) error {
 		return fmt.Errorf("volume %s has no replica %d", v.GetMeta().GetName(), m.ID)
 	}
 	if sealed >= maxEpoch {
-		return fmt.Errorf("replica %d of volume %s reports the invalid epoch %d: promote another replica", m.ID, v.GetMeta().GetName(), sealed)
+		return fmt.Errorf("replica %d of volume %s reports the invalid epoch %d: promote another replica",
+			m.ID, v.GetMeta().GetName(), sealed)
 	}
 	for _, r := range v.GetReplicas() {
 		if r.GetId() == m.ID && r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC {

@@ -109,7 +109,8 @@ func (l *remoteLink) bulkConn() *replicaConn {
 	// requires a session ID, so skip this step if the replica assigned none (ID 0). The replica
 	// would treat a handshake with ID 0 as the start of a new session, and would end the current
 	// session.
-	if best.load.Load() >= saturatedBytes && len(l.extra) < l.remote.ExtraConns && l.first.session != 0 && !l.joining && l.ctx.Err() == nil {
+	if best.load.Load() >= saturatedBytes && len(l.extra) < l.remote.ExtraConns && l.first.session != 0 && !l.joining &&
+		l.ctx.Err() == nil {
 		l.joining = true
 		l.wg.Go(l.join)
 	}

@@ -41,7 +41,8 @@ func (c *Core) readReply(o *op, p *peer, err error) {
 	case out == wire.OK:
 	case out == wire.Damaged:
 		o.damaged |= p.bit
-		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "replica-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; not copying from it: scrub the volume", p.id, err)
+		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "replica-damaged", fmt.Sprint(p.id, o.off),
+			"replica %d: %v; not copying from it: scrub the volume", p.id, err)
 		if c.assignReader(o); o.reader != nil {
 			return
 		}
@@ -86,7 +87,8 @@ func (c *Core) changeReply(o *op, p *peer, err error) {
 		// record.
 		o.pending, o.missing = o.pending&^p.bit, true
 	case out == wire.Damaged && o.verb == wire.Revert && !c.otherHealthy(p):
-		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "rollback-damaged", fmt.Sprint(p.id, o.off), "replica %d: %v; data at offset %d was not rolled back", p.id, err, o.off)
+		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "rollback-damaged", fmt.Sprint(p.id, o.off),
+			"replica %d: %v; data at offset %d was not rolled back", p.id, err, o.off)
 		o.pending &^= p.bit
 	case out == wire.Damaged && o.verb == wire.Repair:
 		// The damaged data is in the image or snapshot that this volume was cloned from. It is

@@ -394,7 +394,10 @@ func (c *Core) copyDone(p *peer) {
 	c.submit(&op{verb: wire.Flush, to: targetOnly, target: p, then: func(o *op) {
 		if o.current() {
 			s := p.copy.view
-			c.submit(&op{verb: wire.Snapshot, to: targetOnly, target: p, snapshot: s.GetId(), generation: s.GetGeneration(), then: c.snapshotCopied})
+			c.submit(&op{
+				verb: wire.Snapshot, to: targetOnly, target: p, snapshot: s.GetId(), generation: s.GetGeneration(),
+				then: c.snapshotCopied,
+			})
 		}
 	}})
 }
@@ -456,7 +459,8 @@ func (c *Core) tryJoin(p *peer) {
 // failResync aborts a resync that cannot continue. The resync is retried every second indefinitely,
 // and the operator is notified only of the first failure.
 func (c *Core) failResync(p *peer, err error) {
-	c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "resync-failed", fmt.Sprint(p.id), "resync of replica %d failed: %v; retrying", p.id, err)
+	c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "resync-failed", fmt.Sprint(p.id),
+		"resync of replica %d failed: %v; retrying", p.id, err)
 	c.abortResync(p)
 }
 

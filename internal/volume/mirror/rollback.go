@@ -49,7 +49,8 @@ func (c *Core) tryRollback() {
 	}
 	s := c.snapshotRecord(wanted)
 	if s.GetState() != argonv1.SnapshotState_SNAPSHOT_STATE_READY {
-		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "rollback-failed", fmt.Sprint(wanted), "rollback failed: the snapshot no longer exists; the volume is unchanged")
+		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "rollback-failed", fmt.Sprint(wanted),
+			"rollback failed: the snapshot no longer exists; the volume is unchanged")
 		r.flushed = true
 		return
 	}

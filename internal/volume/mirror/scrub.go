@@ -70,7 +70,8 @@ func (c *Core) tryScrub() {
 	if c.volume.GetDesiredSizeBytes() > uint64(c.cfg.Size) {
 		return // The last region differs between replicas until all have been resized.
 	}
-	if s.number == 0 || s.busy || s.repairing > 0 || s.flushed || c.now < s.next || !c.setIsStable() || c.anyRole(syncing) || c.rollback.due(c.volume) {
+	if s.number == 0 || s.busy || s.repairing > 0 || s.flushed || c.now < s.next || !c.setIsStable() ||
+		c.anyRole(syncing) || c.rollback.due(c.volume) {
 		return
 	}
 	if slices.ContainsFunc(c.facts, func(f fact) bool { return f.repairing }) {
@@ -287,10 +288,13 @@ func (c *Core) regionSums(o *op) (regions []map[uint32]wire.Sum) {
 func (c *Core) noteUnresolved(off int64, view *argonv1.Snapshot) {
 	c.scrub.unresolvedCount++
 	if view == nil {
-		c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unresolved", "region at offset %d is damaged and no replica is known to be good: restore it from a snapshot or a backup", off)
+		c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unresolved",
+			"region at offset %d is damaged and no replica is known to be good: restore it from a snapshot or a backup", off)
 		return
 	}
-	c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unresolved", "region at offset %d of snapshot %s is damaged and no replica is known to be good: delete the snapshot, or do not rely on it", off, view.GetName())
+	c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unresolved",
+		"region at offset %d of snapshot %s is damaged and no replica is known to be good: delete the snapshot, or do not rely on it",
+		off, view.GetName())
 }
 
 type scrubVerdict uint8
@@ -391,7 +395,8 @@ func (c *Core) repairRead(o *op, bad []uint32, view *argonv1.Snapshot) {
 	for _, p := range c.peers {
 		if slices.Contains(bad, p.id) && (p.role == member || p.role == leaving) {
 			o.pending |= p.bit
-			c.notify(argonv1.Severity_SEVERITY_WARNING, "replica-repaired", "replica %d was damaged at offset %s; repairing it from a good replica", p.id, where)
+			c.notify(argonv1.Severity_SEVERITY_WARNING, "replica-repaired",
+				"replica %d was damaged at offset %s; repairing it from a good replica", p.id, where)
 			c.send(o, p)
 		}
 	}
@@ -405,7 +410,8 @@ func (c *Core) scrubRecorded(s *argonv1.Scrub) {
 	if s.GetUnresolved() > 0 {
 		severity = argonv1.Severity_SEVERITY_ERROR
 	}
-	c.notify(severity, "scrub-finished", "%d regions compared, %d repaired, %d damaged and unresolved", s.GetRegions(), s.GetRepaired(), s.GetUnresolved())
+	c.notify(severity, "scrub-finished", "%d regions compared, %d repaired, %d damaged and unresolved",
+		s.GetRegions(), s.GetRepaired(), s.GetUnresolved())
 }
 
 // outcome returns the scrub result to record, or nil if the scrub has not finished.

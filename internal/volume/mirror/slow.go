@@ -78,7 +78,8 @@ func (c *Core) dropSlowReplica() {
 	const leastWaits = 3
 	for _, p := range c.peers {
 		l := &p.lag
-		if l.waited < c.cfg.SlowAfter || l.waits < leastWaits || p.role != member || c.phase != serving || c.proposed != nil || c.anyLeaving() {
+		if l.waited < c.cfg.SlowAfter || l.waits < leastWaits || p.role != member || c.phase != serving ||
+			c.proposed != nil || c.anyLeaving() {
 			continue
 		}
 		works := float64(l.written) >= busyThroughput*(l.until-l.from).Seconds()

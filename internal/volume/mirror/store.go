@@ -61,7 +61,10 @@ func (s *Store) List() map[string][]uint32 {
 
 // Create implements volume.Store.
 func (s *Store) Create(spec volume.ReplicaSpec) (volume.CreateResult, error) {
-	r := replica.CreateSpec{VolumeID: spec.VolumeID, ReplicaID: spec.ReplicaID, Disk: spec.Disk, Size: int64(spec.SizeBytes), Behind: spec.Behind}
+	r := replica.CreateSpec{
+		VolumeID: spec.VolumeID, ReplicaID: spec.ReplicaID, Disk: spec.Disk, Size: int64(spec.SizeBytes),
+		Behind: spec.Behind,
+	}
 	if b := spec.Base; b != nil {
 		r.Base = layer.BaseRef{Image: b.GetImageId(), Volume: b.GetVolumeId(), Snapshot: b.GetSnapshotId()}
 	}
@@ -207,7 +210,9 @@ func (s *Store) promise(ctx context.Context, volumeID string, at Location, epoch
 	client, _ := s.promisers.LoadOrStore(at.ServerID, newPromiseClient(s.View, func(ctx context.Context) (net.Conn, error) {
 		return s.Connect(ctx, at.ServerID, wire.PromiseProtocol)
 	}))
-	return client.(*promiseClient).promise(ctx, wire.Greeting{ClusterID: s.ClusterID, VolumeID: volumeID, ReplicaID: at.ReplicaID, Epoch: epoch}, d)
+	return client.(*promiseClient).promise(ctx, wire.Greeting{
+		ClusterID: s.ClusterID, VolumeID: volumeID, ReplicaID: at.ReplicaID, Epoch: epoch,
+	}, d)
 }
 
 // dialLocal opens a link to a local replica. If the replica's disk hangs, dialLocal returns when

@@ -143,7 +143,8 @@ func (c *Core) Met(now time.Duration, snapshot uint32, err error) []Effect {
 		}
 		t.atBarrier = false
 		if err != nil {
-			c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(snapshot), "snapshot %s is waiting for the other volumes of its group: %v", t.snapshot.GetName(), err)
+			c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(snapshot),
+				"snapshot %s is waiting for the other volumes of its group: %v", t.snapshot.GetName(), err)
 		}
 		switch o := t.pauseOp; {
 		case err == nil && o == nil:

@@ -72,7 +72,10 @@ func (a *attachment) advance(ctx context.Context, v *argonv1.Volume) error {
 	if err := a.move(ctx, v); err != nil {
 		return errors.Join(err, a.discard(ctx, attempt, err))
 	}
-	a.env.Note(a.id, volume.Note{Severity: argonv1.Severity_SEVERITY_INFO, Reason: "volume-moved", Message: "moved to store " + v.GetMove().GetStore()})
+	a.env.Note(a.id, volume.Note{
+		Severity: argonv1.Severity_SEVERITY_INFO, Reason: "volume-moved",
+		Message: "moved to store " + v.GetMove().GetStore(),
+	})
 	return nil
 }
 

@@ -141,7 +141,8 @@ func do(ctx context.Context, role string, device volume.Attachment, r *volume.Re
 	case err = <-done:
 	case <-time.After(requestTimeout):
 		status := device.Status()
-		err = fmt.Errorf("timed out after %v (%s)", requestTimeout, strings.TrimSpace(record.FormatEnum(status.GetCondition())+" "+status.GetDetail()))
+		err = fmt.Errorf("timed out after %v (%s)", requestTimeout,
+			strings.TrimSpace(record.FormatEnum(status.GetCondition())+" "+status.GetDetail()))
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
@@ -162,7 +163,9 @@ func dataRanges(ctx context.Context, device volume.Device) (ranges []volume.Rang
 		start := off
 		err = extents.Extents(off, size-off, func(n int64, _, zero bool) bool {
 			if !zero { // Whole chunks keep the list short for a fragmented volume.
-				ranges = append(ranges, volume.Range{Start: off / chunkSize * chunkSize, End: min(size, (off+n+chunkSize-1)/chunkSize*chunkSize)})
+				ranges = append(ranges, volume.Range{
+					Start: off / chunkSize * chunkSize, End: min(size, (off+n+chunkSize-1)/chunkSize*chunkSize),
+				})
 			}
 			off += n
 			return off < size

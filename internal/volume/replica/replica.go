@@ -236,7 +236,8 @@ func (s *Session) ReadAt(p []byte, off int64) error {
 
 // noteReadError marks the replica as unreadable if err is a disk error. It returns err.
 func (r *Replica) noteReadError(err error) error {
-	if err == nil || errors.Is(err, layer.ErrBase) || errors.Is(err, volume.ErrNoSnapshot) || errors.Is(err, volume.ErrDamaged) || errors.Is(err, volume.ErrRange) {
+	if err == nil || errors.Is(err, layer.ErrBase) || errors.Is(err, volume.ErrNoSnapshot) ||
+		errors.Is(err, volume.ErrDamaged) || errors.Is(err, volume.ErrRange) {
 		return err
 	}
 	if !r.unreadable.Swap(true) {

@@ -48,7 +48,10 @@ func Serve(ctx context.Context, nc net.Conn, store Manager, authorize Authorizer
 	defer watching.Wait()
 	over := make(chan struct{})
 	defer close(over)
-	c := &serverConn{nc: nc, corked: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10), out: bufio.NewWriterSize(nc, 64<<10), slots: make(chan struct{}, window)}
+	c := &serverConn{
+		nc: nc, corked: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10), out: bufio.NewWriterSize(nc, 64<<10),
+		slots: make(chan struct{}, window),
+	}
 	var suspended <-chan struct{}
 	c.found = func(r *Replica) {
 		suspended = r.store.suspension()
@@ -70,7 +73,8 @@ func Serve(ctx context.Context, nc net.Conn, store Manager, authorize Authorizer
 	c.workers.Go(c.work)
 	c.workers.Wait()
 	// A session that was not closed cleanly stays unused until the next session replaces it.
-	if chans.IsClosed(suspended) || errors.Is(c.err, io.EOF) || errors.Is(c.err, cork.ErrTruncated) || ctx.Err() != nil || errors.Is(c.err, net.ErrClosed) {
+	if chans.IsClosed(suspended) || errors.Is(c.err, io.EOF) || errors.Is(c.err, cork.ErrTruncated) ||
+		ctx.Err() != nil || errors.Is(c.err, net.ErrClosed) {
 		return nil
 	}
 	return c.err
@@ -168,7 +172,8 @@ func (c *serverConn) hello(ctx context.Context, store Manager, authorize Authori
 		return fmt.Errorf("replica connection from %s: %w", c.nc.RemoteAddr(), err)
 	}
 	if h.Verb != wire.Hello {
-		return fmt.Errorf("replica connection from %s begins with request type %d instead of hello: %w", c.nc.RemoteAddr(), h.Verb, wire.ErrFrame)
+		return fmt.Errorf("replica connection from %s begins with request type %d instead of hello: %w",
+			c.nc.RemoteAddr(), h.Verb, wire.ErrFrame)
 	}
 	payload := make([]byte, h.Payload)
 	if _, err := io.ReadFull(c.in, payload); err != nil {

@@ -195,7 +195,8 @@ func (s *Store) open(dir string) (*Replica, error) {
 	r := &Replica{opts: s.opts, store: s, files: f, sealed: sb.SealedEpoch, promises: loadPromises(s.opts, sb)}
 	r.failed.Store(sb.Health == wire.Failed && !s.opts.Hooks.IgnoreFailure)
 	if n := f.DamagedSectors(); n > 0 {
-		s.opts.Log.Warn("replica table sectors are corrupt; treating their regions as changed", "volume", sb.VolumeID, "replica", sb.ReplicaID, "sectors", n)
+		s.opts.Log.Warn("replica table sectors are corrupt; treating their regions as changed",
+			"volume", sb.VolumeID, "replica", sb.ReplicaID, "sectors", n)
 	}
 	if f.Lost() {
 		_ = r.failOn(fmt.Errorf("the replica's tables that map blocks to snapshot layers are corrupt: %w", volume.ErrDamaged))
@@ -244,7 +245,8 @@ func (s *Store) create(spec CreateSpec) (*Replica, error) {
 	}
 	sb := layer.Superblock{
 		Sequence: 1, ClusterID: s.opts.ClusterID, VolumeID: spec.VolumeID, ReplicaID: spec.ReplicaID,
-		RegionSize: cmp.Or(s.opts.RegionSize, layer.RegionSize), Size: uint64(spec.Size), Incarnation: s.initialIncarnation(), Generation: 1,
+		RegionSize: cmp.Or(s.opts.RegionSize, layer.RegionSize), Size: uint64(spec.Size),
+		Incarnation: s.initialIncarnation(), Generation: 1,
 		Health: wire.Good, Clean: true, BootID: s.opts.BootID,
 	}
 	switch {

@@ -122,7 +122,9 @@ func (s *subject) createReplica() {
 	s.must(err)
 	v := newVolume()
 	v.DesiredReplicas, v.NextReplicaId = 1, 2
-	v.Replicas = []*argonv1.Replica{{Id: 1, ServerId: ServerID, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, Incarnation: made.Incarnation}}
+	v.Replicas = []*argonv1.Replica{
+		{Id: 1, ServerId: ServerID, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, Incarnation: made.Incarnation},
+	}
 	s.w.Records.Put(v)
 }
 

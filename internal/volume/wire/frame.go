@@ -162,7 +162,8 @@ func ParseHeader(b []byte) (Header, error) {
 		limit = MaxHello
 	}
 	if h.Verb < Hello || h.Verb > lastVerb || h.Status > lastStatus || b[5]&^1 != 0 || h.Payload > limit || h.Off < 0 || h.Len < 0 {
-		return Header{}, fmt.Errorf("frame type %d, status %d, length %d, offset %d, payload size %d: %w", b[4], h.Status, h.Len, h.Off, h.Payload, ErrFrame)
+		return Header{}, fmt.Errorf("frame type %d, status %d, length %d, offset %d, payload size %d: %w",
+			b[4], h.Status, h.Len, h.Off, h.Payload, ErrFrame)
 	}
 	return h, nil
 }

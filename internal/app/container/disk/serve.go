@@ -80,7 +80,8 @@ func status(err error) fuse.Status {
 // GetAttr implements fuse.RawFileSystem.
 func (f *file) GetAttr(_ <-chan struct{}, _ *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
 	out.Attr = fuse.Attr{
-		Ino: fuse.FUSE_ROOT_ID, Mode: unix.S_IFREG | 0o600, Nlink: 1, Size: uint64(f.volume.size.Load()), Blocks: uint64(f.volume.size.Load()) / 512, Blksize: 4096,
+		Ino: fuse.FUSE_ROOT_ID, Mode: unix.S_IFREG | 0o600, Nlink: 1, Size: uint64(f.volume.size.Load()),
+		Blocks: uint64(f.volume.size.Load()) / 512, Blksize: 4096,
 	}
 	out.SetTimeout(time.Hour)
 	return fuse.OK

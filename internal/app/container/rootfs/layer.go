@@ -71,7 +71,10 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 	}
 	defer r.Close()
 	sum := sha256.New()
-	c := verifyingReader{io.TeeReader(limitedReader{u.ctx, guardedReader{r, u.space}, &u.unread}, sum), func() []byte { return sum.Sum(nil) }}
+	c := verifyingReader{
+		io.TeeReader(limitedReader{u.ctx, guardedReader{r, u.space}, &u.unread}, sum),
+		func() []byte { return sum.Sum(nil) },
+	}
 	u.created, u.dirs, u.pathBytes = map[string]bool{}, map[string]string{}, 0
 	u.dirTimes, u.devices = map[string]time.Time{}, map[string]bool{}
 	for t := tar.NewReader(c); ; {

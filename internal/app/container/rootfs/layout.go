@@ -221,7 +221,8 @@ func savedTags(from files) (tags []string) {
 	decode(indexName, &index)
 	for _, d := range index.Manifests {
 		// The standard annotation may be only the part after the colon.
-		if tag := cmp.Or(d.Annotations["io.containerd.image.name"], d.Annotations["org.opencontainers.image.ref.name"]); strings.ContainsAny(tag, ":/") {
+		tag := cmp.Or(d.Annotations["io.containerd.image.name"], d.Annotations["org.opencontainers.image.ref.name"])
+		if strings.ContainsAny(tag, ":/") {
 			tags = append(tags, tag)
 		}
 	}

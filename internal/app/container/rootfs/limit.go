@@ -154,7 +154,8 @@ func readError(err error) error {
 	if errors.Is(err, zstd.ErrWindowSizeExceeded) || errors.Is(err, zstd.ErrDecoderSizeExceeded) {
 		return fmt.Errorf("zstd window exceeds %d MiB; compress the layer with a smaller window: %w", maxZstdWindow>>20, err)
 	}
-	if errors.Is(err, ErrTooLarge) || errors.Is(err, errLowSpace) || errors.Is(err, ErrMetadataTooLarge) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+	if errors.Is(err, ErrTooLarge) || errors.Is(err, errLowSpace) || errors.Is(err, ErrMetadataTooLarge) ||
+		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	return fmt.Errorf("damaged image: %w", err)

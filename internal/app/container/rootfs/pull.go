@@ -32,7 +32,8 @@ func (r Registry) Pull(ctx context.Context, reference, architecture string) (*Im
 		return nil, fmt.Errorf("invalid image reference %q: %w", reference, err)
 	}
 	limited := r.limited()
-	found, err := remote.Get(ref, append(r.options(ctx, limited), remote.WithPlatform(v1.Platform{OS: "linux", Architecture: architecture}))...)
+	found, err := remote.Get(ref,
+		append(r.options(ctx, limited), remote.WithPlatform(v1.Platform{OS: "linux", Architecture: architecture}))...)
 	if err != nil {
 		return nil, fmt.Errorf("image %s: %w", reference, registryError(err))
 	}
@@ -140,7 +141,8 @@ func (t tlsOnly) RoundTrip(req *http.Request) (*http.Response, error) {
 
 // registryError makes a refusal of the credentials match image.ErrUnauthorized.
 func registryError(err error) error {
-	if e, ok := errors.AsType[*transport.Error](err); ok && (e.StatusCode == http.StatusUnauthorized || e.StatusCode == http.StatusForbidden) {
+	e, ok := errors.AsType[*transport.Error](err)
+	if ok && (e.StatusCode == http.StatusUnauthorized || e.StatusCode == http.StatusForbidden) {
 		return fmt.Errorf("%w (HTTP status %d)", image.ErrUnauthorized, e.StatusCode)
 	}
 	return err

@@ -171,7 +171,10 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, maxBytes int64) err
 		return err
 	}
 	defer root.Close()
-	u := &unpacker{ctx: ctx, root: root, left: maxBytes, unread: maxBytes, space: space, sparseLeft: min(maxBytes, math.MaxInt64/sparseFactor) * sparseFactor}
+	u := &unpacker{
+		ctx: ctx, root: root, left: maxBytes, unread: maxBytes, space: space,
+		sparseLeft: min(maxBytes, math.MaxInt64/sparseFactor) * sparseFactor,
+	}
 	for i, l := range layers {
 		if err := u.layer(l, about.RootFS.DiffIDs[i]); err != nil {
 			return fmt.Errorf("layer %d of %d: %w", i+1, len(layers), err)

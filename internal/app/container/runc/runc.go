@@ -190,7 +190,9 @@ func (r *Runner) run(stdio [3]*os.File, args ...string) (*os.Process, error) {
 func (r *Runner) call(cmd *exec.Cmd, args ...string) error {
 	log := r.file("log")
 	defer os.Remove(log)
-	cmd.Args = append([]string{"runc", "--root", filepath.Join(Dir, "runc"), "--rootless=true", "--log", log, "--log-format", "json"}, args...)
+	cmd.Args = append([]string{
+		"runc", "--root", filepath.Join(Dir, "runc"), "--rootless=true", "--log", log, "--log-format", "json",
+	}, args...)
 	err := cmd.Run()
 	if errors.Is(err, exec.ErrNotFound) {
 		return errNoRunc

@@ -142,7 +142,8 @@ func systemMounts(shmBytes uint64) []specs.Mount {
 	return []specs.Mount{
 		mount("/proc", "proc", "proc", "nosuid,noexec,nodev"),
 		mount("/dev", "tmpfs", "tmpfs", "nosuid,strictatime,mode=755,size=65536k"),
-		mount("/dev/pts", "devpts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5,max=256"), // all containers share kernel.pty.max
+		// all containers share kernel.pty.max
+		mount("/dev/pts", "devpts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5,max=256"),
 		mount("/dev/shm", "tmpfs", "tmpfs", fmt.Sprintf("nosuid,noexec,nodev,mode=1777,size=%d", shmBytes)),
 		mount("/dev/mqueue", "mqueue", "mqueue", "nosuid,noexec,nodev"),
 		mount("/sys", "bind", sysfsDir, "bind,nosuid,noexec,nodev,ro"),

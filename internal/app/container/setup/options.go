@@ -126,7 +126,9 @@ func deviceNodes(d runopts.Device) (nodes []runopts.Device, err error) {
 	}
 	err = filepath.WalkDir(top, func(name string, e fs.DirEntry, err error) error {
 		if err == nil && e.Type()&fs.ModeDevice != 0 {
-			nodes = append(nodes, runopts.Device{HostPath: name, Path: filepath.Join(d.Path, strings.TrimPrefix(name, top)), ReadOnly: d.ReadOnly})
+			nodes = append(nodes, runopts.Device{
+				HostPath: name, Path: filepath.Join(d.Path, strings.TrimPrefix(name, top)), ReadOnly: d.ReadOnly,
+			})
 		}
 		return err
 	})

@@ -97,7 +97,10 @@ func handleCreate(shim link.Conn, log io.Writer) (*createdContainer, *mounts, er
 	if err := link.Read(files[0], &o); err != nil {
 		return nil, nil, err
 	}
-	k := &creator{spec: o.Spec, users: req.Users, ownsNetwork: req.OwnsNetwork, serve: append(o.SetupCommand[1:len(o.SetupCommand):len(o.SetupCommand)], serveVolume), log: log}
+	k := &creator{
+		spec: o.Spec, users: req.Users, ownsNetwork: req.OwnsNetwork,
+		serve: append(o.SetupCommand[1:len(o.SetupCommand):len(o.SetupCommand)], serveVolume), log: log,
+	}
 	return k.create(req.Dir, files[1], files[2])
 }
 

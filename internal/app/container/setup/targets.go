@@ -54,7 +54,8 @@ func resolveTargets(root string, system, own []specs.Mount) ([]specs.Mount, erro
 			return nil, fmt.Errorf("resolve mount target %s: %w", m.Destination, err)
 		}
 		if reserved(target) {
-			return nil, fmt.Errorf("mount target %s resolves to %q, which is reserved; choose another path or fix the image", m.Destination, target)
+			return nil, fmt.Errorf("mount target %s resolves to %q, which is reserved; choose another path or fix the image",
+				m.Destination, target)
 		}
 		m.Destination = target
 		t.mounted = append(t.mounted, m)

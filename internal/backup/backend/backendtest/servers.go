@@ -119,7 +119,9 @@ func FakeS3(t testing.TB) S3 {
 // uses the opposite order.
 type newestFirst struct{ *s3mem.Backend }
 
-func (b newestFirst) ListBucketVersions(bucket string, prefix *gofakes3.Prefix, page *gofakes3.ListBucketVersionsPage) (*gofakes3.ListBucketVersionsResult, error) {
+func (b newestFirst) ListBucketVersions(
+	bucket string, prefix *gofakes3.Prefix, page *gofakes3.ListBucketVersionsPage,
+) (*gofakes3.ListBucketVersionsResult, error) {
 	result, err := b.Backend.ListBucketVersions(bucket, prefix, page)
 	if err != nil {
 		return nil, err
@@ -186,7 +188,9 @@ func (s S3) Bucket(t testing.TB, objectLock bool) (string, Target) {
 	must(t, s.Admin.MakeBucket(t.Context(), name, minio.MakeBucketOptions{ObjectLocking: objectLock}))
 	proxy := newProxy(t, endpoint.Host)
 	return name, Target{
-		Spec:        &argonv1.BackupTargetSpec{Url: "s3://" + name + "/argon", Endpoint: endpoint.Scheme + "://" + proxy.Address, CaPem: s.caPEM},
+		Spec: &argonv1.BackupTargetSpec{
+			Url: "s3://" + name + "/argon", Endpoint: endpoint.Scheme + "://" + proxy.Address, CaPem: s.caPEM,
+		},
 		Credentials: adminKey + ":" + adminSecret, Proxy: proxy,
 	}
 }

@@ -121,7 +121,9 @@ func repeat(ctx context.Context, retryable func(error) bool, attempt func() erro
 }
 
 // fetch runs a request with timeouts and retries.
-func fetch[T any](ctx context.Context, r *retrier, retryable func(error) bool, request func(context.Context) (T, error)) (result T, err error) {
+func fetch[T any](
+	ctx context.Context, r *retrier, retryable func(error) bool, request func(context.Context) (T, error),
+) (result T, err error) {
 	err = repeat(ctx, retryable, func() error {
 		ctx, cancel := context.WithTimeoutCause(ctx, Timeout, errTimeout)
 		defer cancel()

@@ -132,7 +132,8 @@ func describe(verb, name string, err error) error {
 		err = fmt.Errorf("%w (%.64q)", fs.ErrPermission, code) // The message may quote the access key.
 	case status == http.StatusTooManyRequests, code == "SlowDown":
 		err = retry.ErrThrottled
-	case status == http.StatusRequestTimeout, status == http.StatusConflict, code == "RequestTimeout", code == "IncompleteBody", code == "BadDigest":
+	case status == http.StatusRequestTimeout, status == http.StatusConflict, code == "RequestTimeout",
+		code == "IncompleteBody", code == "BadDigest":
 	case status >= 300 && status < 500, status == http.StatusNotImplemented:
 		err = retry.Permanent(err)
 	}
@@ -153,7 +154,8 @@ func (b *bucket) put(ctx context.Context, name string, data []byte, options mini
 	// Object Lock requires Content-MD5. The signature covers that header, so a second hash is redundant.
 	sum := md5.Sum(data)
 	request.DisableContentSha256 = true
-	_, err = b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)), base64.StdEncoding.EncodeToString(sum[:]), "", request)
+	_, err = b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)),
+		base64.StdEncoding.EncodeToString(sum[:]), "", request)
 	switch status := minio.ToErrorResponse(err).StatusCode; {
 	case status == http.StatusPreconditionFailed:
 		return true, nil
@@ -176,7 +178,9 @@ func (b *bucket) ExtendLock(ctx context.Context, name string, until time.Time) e
 	if b.locked(ctx, name, until) {
 		return nil
 	}
-	err := b.client.PutObjectRetention(ctx, b.name, b.prefix+name, minio.PutObjectRetentionOptions{Mode: new(minio.Compliance), RetainUntilDate: new(until.UTC())})
+	err := b.client.PutObjectRetention(ctx, b.name, b.prefix+name, minio.PutObjectRetentionOptions{
+		Mode: new(minio.Compliance), RetainUntilDate: new(until.UTC()),
+	})
 	if err != nil && b.locked(ctx, name, until) { // Another backup has just set a later date.
 		return nil
 	}
@@ -233,7 +237,10 @@ func (b *bucket) list(ctx context.Context, prefix string, versions bool, found f
 		if !strings.HasPrefix(info.Key, options.Prefix) || backend.IsForeign(name) {
 			continue
 		}
-		if err := found(version{backend.Object{Name: name, Size: info.Size, Modified: info.LastModified}, info.VersionID, info.IsDeleteMarker}); err != nil {
+		err := found(version{
+			backend.Object{Name: name, Size: info.Size, Modified: info.LastModified}, info.VersionID, info.IsDeleteMarker,
+		})
+		if err != nil {
 			return err
 		}
 	}

@@ -149,7 +149,8 @@ func (c *connector) connect(ctx context.Context) (*session, error) {
 		}
 		algorithms = algorithms[i+1:]
 	}
-	return nil, retry.Permanent(fmt.Errorf("host key mismatch: want %s, but the server presents %s", c.config.HostKey, strings.Join(offered, ", ")))
+	return nil, retry.Permanent(fmt.Errorf("host key mismatch: want %s, but the server presents %s",
+		c.config.HostKey, strings.Join(offered, ", ")))
 }
 
 type wrongKeyError struct{ key ssh.PublicKey }

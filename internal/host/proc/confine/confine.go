@@ -57,7 +57,9 @@ func Find(unable error, runDir string, parents ...string) (Users, error) {
 		}
 	}
 	if dir := firstInaccessible(runDir); dir != "" {
-		return Users{reason: fmt.Sprintf("guests run as root: %s is not accessible to other users; choose another directory with --run-dir", dir)}, nil
+		return Users{
+			reason: fmt.Sprintf("guests run as root: %s is not accessible to other users; choose another directory with --run-dir", dir),
+		}, nil
 	}
 	return Users{enabled: true, kvmDevice: "/dev/kvm"}, nil
 }

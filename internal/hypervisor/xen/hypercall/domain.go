@@ -77,7 +77,10 @@ const (
 func (c *Client) next(first ID) (Domain, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	request := listRequest{Command: sysctlDomainInfoList, Version: sysctlVersion, First: uint32(first), Max: 1, Buffer: c.address() + resultOffset}
+	request := listRequest{
+		Command: sysctlDomainInfoList, Version: sysctlVersion, First: uint32(first), Max: 1,
+		Buffer: c.address() + resultOffset,
+	}
 	if _, err := c.call(request, sysctl, c.address()); err != nil {
 		return Domain{}, fmt.Errorf("list domains: %w", err)
 	}

@@ -131,7 +131,8 @@ func (s *shim) connectDisk(d hypervisor.Disk) error {
 	if err := unix.Stat(s.disks.bySlot[d.Slot].Path(), &st); err != nil {
 		return fmt.Errorf("disk %d: %w", d.Slot, err)
 	}
-	return xenstore.Write(s.life, s.backendKey("vbd", xl.DiskNumber(d.Slot), "physical-device"), fmt.Sprintf("%x:%x", unix.Major(st.Rdev), unix.Minor(st.Rdev)))
+	return xenstore.Write(s.life, s.backendKey("vbd", xl.DiskNumber(d.Slot), "physical-device"),
+		fmt.Sprintf("%x:%x", unix.Major(st.Rdev), unix.Minor(st.Rdev)))
 }
 
 func (s *shim) addDisk(ctx context.Context, d hypervisor.Disk) error {

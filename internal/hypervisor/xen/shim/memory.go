@@ -97,7 +97,8 @@ func (s *shim) awaitSuspend(ctx context.Context) error {
 		case failed:
 			return cmp.Or(o.result, errors.New("the target answered before it had the guest's memory"))
 		case chans.IsClosed(o.xl.Done):
-			return fmt.Errorf("the guest did not suspend, and may be hung or still booting: %w", cmp.Or(o.xl.Wait(), errors.New("xl exited")))
+			return fmt.Errorf("the guest did not suspend, and may be hung or still booting: %w",
+				cmp.Or(o.xl.Wait(), errors.New("xl exited")))
 		}
 		if err := backoff.Sleep(ctx, suspendPollInterval); err != nil {
 			return err

@@ -35,7 +35,8 @@ func StripConfig(saved io.Reader) (io.Reader, error) {
 	if err := binary.Read(saved, binary.LittleEndian, &h); err != nil {
 		return nil, fmt.Errorf("read the header of the saved domain: %w", err)
 	}
-	if string(h.Magic[:]) != saveMagic || h.ByteOrder != saveByteOrder || h.Flags&^flagJSON != flagStreamV2 || h.OptionalLength > maxConfigBytes {
+	if string(h.Magic[:]) != saveMagic || h.ByteOrder != saveByteOrder || h.Flags&^flagJSON != flagStreamV2 ||
+		h.OptionalLength > maxConfigBytes {
 		return nil, errors.New("the stream is not a saved Xen domain")
 	}
 	if _, err := io.CopyN(io.Discard, saved, int64(h.OptionalLength)); err != nil {

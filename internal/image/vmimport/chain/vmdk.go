@@ -67,7 +67,8 @@ func (d *Disk) readVMDK(all Files) (backing backingRef, err error) {
 	if !holdsData && d.extents == nil || len(text) == maxDescriptor {
 		return backing, d.damaged()
 	}
-	if ids := strings.ToLower(d.ids); backing.file == nil && strings.Contains(ids, "parentcid=") && !strings.Contains(ids, "parentcid=ffffffff") {
+	if ids := strings.ToLower(d.ids); backing.file == nil && strings.Contains(ids, "parentcid=") &&
+		!strings.Contains(ids, "parentcid=ffffffff") {
 		return backing, fmt.Errorf("%s has a parent disk but does not name it", d.Name())
 	}
 	return backing, nil

@@ -85,7 +85,10 @@ func Open(from io.Reader) (*Archive, error) {
 		if size := be.Uint64(entry[8:]); size > volume.MaxSize {
 			return nil, errors.New("a disk in the backup exceeds the maximum volume size")
 		} else if size > 0 {
-			a.Devices[byte(i)] = &Device{Name: blob(blobs, entry), Size: int64(size), seen: map[int64]uint64{}, left: int64(size+cluster-1) / cluster}
+			a.Devices[byte(i)] = &Device{
+				Name: blob(blobs, entry), Size: int64(size), seen: map[int64]uint64{},
+				left: int64(size+cluster-1) / cluster,
+			}
 		}
 	}
 	return a, nil

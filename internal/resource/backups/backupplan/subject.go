@@ -73,7 +73,8 @@ func Find(st *catalog.State, s *argonv1.BackupSubject) (w Workload, err error) {
 			w = OfMachine(st, m)
 		}
 	case catalog.KindApp, KindShare:
-		if app := catalog.NamedIn(&st.Apps, s.GetProject(), s.GetName()); app != nil && record.AppNoun(app) == s.GetKind() && !isMount(app) {
+		app := catalog.NamedIn(&st.Apps, s.GetProject(), s.GetName())
+		if app != nil && record.AppNoun(app) == s.GetKind() && !isMount(app) {
 			w = Workload{Meta: app.GetMeta(), App: app, Volumes: appVolumes(st, app)}
 			if app.GetSubvolume() != nil { // The volume holds only the file server's list of NFS clients.
 				w.Volumes = nil
@@ -161,7 +162,8 @@ func (w Workload) AdminOnly(st *catalog.State) bool {
 func (w Workload) Check() error {
 	for _, v := range w.Data() {
 		if !driver.Of(v).Snapshots {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s is in the local store, which has no snapshots: give it the label %s=%s to back up its workload without it",
+			return resource.Errorf(resource.ReasonUnsuitable,
+				"%s is in the local store, which has no snapshots: give it the label %s=%s to back up its workload without it",
 				resource.Object{Kind: catalog.KindVolume, Name: v.GetMeta().GetName()}, LabelBackup, Exclude)
 		}
 	}
@@ -183,7 +185,9 @@ func candidates(st *catalog.State) (list []candidate) {
 			owned[v] = true
 		}
 		if meta := r.GetMeta(); wanted && !Excluded(r) && !InDrill(st, meta.GetProject()) {
-			list = append(list, candidate{&argonv1.BackupSubject{Kind: kind, Name: meta.GetName(), Project: meta.GetProject()}, meta.GetLabels()})
+			list = append(list, candidate{
+				&argonv1.BackupSubject{Kind: kind, Name: meta.GetName(), Project: meta.GetProject()}, meta.GetLabels(),
+			})
 		}
 	}
 	for m := range st.Machines.Values() {
@@ -207,7 +211,8 @@ func InDrill(st *catalog.State, project string) bool {
 }
 
 func (c candidate) selectedBy(p *catalogv1.BackupPolicy) bool {
-	return resource.HasLabels(c.labels, p.GetSpec().GetSelector()) && resource.MatchesAny(record.ProjectName(c.subject.GetProject()), p.GetSpec().GetProjects())
+	return resource.HasLabels(c.labels, p.GetSpec().GetSelector()) &&
+		resource.MatchesAny(record.ProjectName(c.subject.GetProject()), p.GetSpec().GetProjects())
 }
 
 // Covered returns the subjects that a policy selects. The first is the cluster's configuration.

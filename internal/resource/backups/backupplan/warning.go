@@ -46,7 +46,8 @@ func Warnings(st *catalog.State, now time.Time) (w []apiview.Warning) {
 	statuses := Statuses(st)
 	for purpose, s := range statuses {
 		policy := catalog.Named(&st.BackupPolicies, purpose.Policy)
-		if j := s.Last; j.GetState() == record.JobFailed && (scheduled[purpose] || recentManual(st, j, now)) && !superseded(st, statuses, j) {
+		if j := s.Last; j.GetState() == record.JobFailed && (scheduled[purpose] || recentManual(st, j, now)) &&
+			!superseded(st, statuses, j) {
 			w = append(w, jobWarning("backup-failed", j, "failed: "+j.GetResult()))
 		}
 		if j := s.Active; j != nil && scheduled[purpose] && overdue(policy, j.GetMeta().GetCreated().AsTime(), now) {
@@ -55,18 +56,22 @@ func Warnings(st *catalog.State, now time.Time) (w []apiview.Warning) {
 	}
 	for p := range st.BackupPolicies.Values() {
 		if due := NextRun(p); !due.IsZero() && overdue(p, due, now) {
-			w = append(w, apiview.About("backup-overdue", p, record.Hintf("backup policy %s is overdue: its run of %s has not started", p.GetMeta().GetName(), due.Format(time.RFC3339))))
+			w = append(w, apiview.About("backup-overdue", p,
+				record.Hintf("backup policy %s is overdue: its run of %s has not started",
+					p.GetMeta().GetName(), due.Format(time.RFC3339))))
 		}
 	}
 	for t := range st.BackupTargets.Values() {
 		if n := len(t.GetDamagedBackupIds()); n > 0 {
-			text := fmt.Sprintf("backup target %s has %s: make new backups, verify again, and remove those that are still damaged", t.GetMeta().GetName(), english.Plural(n, "damaged backup", ""))
+			text := fmt.Sprintf("backup target %s has %s: make new backups, verify again, and remove those that are still damaged",
+				t.GetMeta().GetName(), english.Plural(n, "damaged backup", ""))
 			w = append(w, apiview.About("backup-damaged", t, record.Hint(text, resource.Remedy(resource.ActionList, "backup", ""))))
 		}
 	}
 	for v := range st.Volumes.Values() {
 		if problem := v.GetRestore().GetProblem(); problem != "" && !v.GetRemoving() {
-			w = append(w, apiview.About("restore-stalled", v, record.Hintf("the restore of volume %s has stalled: %s", record.QualifiedName(v), problem)))
+			w = append(w, apiview.About("restore-stalled", v,
+				record.Hintf("the restore of volume %s has stalled: %s", record.QualifiedName(v), problem)))
 		}
 	}
 	slices.SortFunc(w, func(a, b apiview.Warning) int { return cmp.Compare(a.Key, b.Key) })

@@ -21,7 +21,8 @@ func (w *walk) outside() bool {
 	}
 	for n := range w.st.Networks.Values() {
 		if slices.ContainsFunc(record.Subnets(n), func(s netip.Prefix) bool { return s.Contains(w.To.Address) }) {
-			return w.stop("%s is in network %s, but %s is not: there is no routing between networks", w.To, n.GetMeta().GetName(), w.From.GetMeta().GetName())
+			return w.stop("%s is in network %s, but %s is not: there is no routing between networks",
+				w.To, n.GetMeta().GetName(), w.From.GetMeta().GetName())
 		}
 	}
 	on := w.st.Servers.Get(w.From.GetAssignment().GetServerId())
@@ -47,7 +48,8 @@ func (w *walk) noSharedNetwork(to *argonv1.Machine) bool {
 	from, name := w.From.GetMeta().GetName(), to.GetMeta().GetName()
 	for _, p := range slices.Backward(to.GetSpec().GetPorts()) {
 		if p.GetGuestPort() == uint32(w.Port) && p.GetUdp() == w.UDP {
-			return w.stop("%s and %s share no network: use published port %s on any server", from, name, record.FormatPort(p.GetClusterPort(), p.GetUdp()))
+			return w.stop("%s and %s share no network: use published port %s on any server",
+				from, name, record.FormatPort(p.GetClusterPort(), p.GetUdp()))
 		}
 	}
 	w.suggest(argonv1.RemedyAction_REMEDY_ACTION_PUBLISH_PORT, "machine", name, "")

@@ -80,11 +80,14 @@ func (w *walk) arrive(p attachment, to *argonv1.Machine) bool {
 				w.hop("tunnel to %s", there.server)
 			}
 			// The replies must pass the sender's host firewall too.
-			if !w.checkHost(there, argonv1.HostTraffic_HOST_TRAFFIC_TUNNEL) || !w.checkHost(there, argonv1.HostTraffic_HOST_TRAFFIC_BRIDGED) || !w.checkHost(p, argonv1.HostTraffic_HOST_TRAFFIC_TUNNEL) {
+			if !w.checkHost(there, argonv1.HostTraffic_HOST_TRAFFIC_TUNNEL) ||
+				!w.checkHost(there, argonv1.HostTraffic_HOST_TRAFFIC_BRIDGED) ||
+				!w.checkHost(p, argonv1.HostTraffic_HOST_TRAFFIC_TUNNEL) {
 				return false
 			}
 		}
 		return w.checkFirewall(there, false, p.address()) && w.hop("%s", there)
 	}
-	return w.stop("server %s does not know yet that %s %s is in network %s", w.server(to.GetAssignment().GetServerId()), record.Noun(to), to.GetMeta().GetName(), p.Name)
+	return w.stop("server %s does not know yet that %s %s is in network %s",
+		w.server(to.GetAssignment().GetServerId()), record.Noun(to), to.GetMeta().GetName(), p.Name)
 }

@@ -54,7 +54,10 @@ func (d destination) post(ctx context.Context, m message) error {
 		req.Header.Set("Authorization", "Bearer "+d.secret)
 	}
 	c := http.Client{
-		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: d.tlsConfig(), TLSHandshakeTimeout: sendTimeout, DisableKeepAlives: true},
+		Transport: &http.Transport{
+			Proxy: http.ProxyFromEnvironment, TLSClientConfig: d.tlsConfig(), TLSHandshakeTimeout: sendTimeout,
+			DisableKeepAlives: true,
+		},
 		// Following a redirect could drop the body, and would disclose the URL in the Referer header.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}

@@ -55,7 +55,9 @@ func StartCluster(t testing.TB) *Cluster {
 	disk := deploy.Disk{UUID: uuid.NewString(), Path: Device(t, 8<<30)}
 	startDaemons := supervise(t, node)
 	key := deploy.NewKey()
-	connection := &argonv1.CephConnection{Fsid: node.FSID, Monitors: node.Monitors, User: deploy.User, Pool: deploy.Pool, FileSystem: deploy.FileSystem}
+	connection := &argonv1.CephConnection{
+		Fsid: node.FSID, Monitors: node.Monitors, User: deploy.User, Pool: deploy.Pool, FileSystem: deploy.FileSystem,
+	}
 	client, err := cephcli.New(filepath.Join(node.Dir, "client.conf"), connection, key)
 	check(t, err)
 

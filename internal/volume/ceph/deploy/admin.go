@@ -52,7 +52,10 @@ func (l Layout) createRule() []string {
 
 func (l Layout) createPool(name string, bulk bool) []string {
 	const groups = "8"
-	args := []string{"osd", "pool", "create", name, groups, groups, "replicated", l.rule(), "--size", strconv.Itoa(int(l.Replicas)), "--pg-num-min", groups}
+	args := []string{
+		"osd", "pool", "create", name, groups, groups, "replicated", l.rule(), "--size", strconv.Itoa(int(l.Replicas)),
+		"--pg-num-min", groups,
+	}
 	if bulk {
 		return append(args, "--bulk")
 	}
@@ -130,7 +133,9 @@ func (a Admin) SetLayout(ctx context.Context, l Layout) error {
 			commands = append(commands, []string{"osd", "pool", "set", p.Name, "crush_rule", l.rule()})
 		}
 		if p.Size != l.Replicas {
-			commands = append(commands, []string{"osd", "pool", "set", p.Name, "size", strconv.Itoa(int(l.Replicas)), "--yes-i-really-mean-it"})
+			commands = append(commands, []string{
+				"osd", "pool", "set", p.Name, "size", strconv.Itoa(int(l.Replicas)), "--yes-i-really-mean-it",
+			})
 		}
 	}
 	return a.Do(ctx, commands...)

@@ -54,7 +54,8 @@ func CheckDevice(ctx context.Context, path string) (size uint64, err error) {
 		return 0, err
 	}
 	if end < MinDiskBytes {
-		return 0, fmt.Errorf("device %s is too small: %s (want at least %s)", path, humanize.IBytes(uint64(end)), humanize.IBytes(MinDiskBytes))
+		return 0, fmt.Errorf("device %s is too small: %s (want at least %s)",
+			path, humanize.IBytes(uint64(end)), humanize.IBytes(MinDiskBytes))
 	}
 	out, err := exec.CommandContext(ctx, "wipefs", "--no-act", "--noheadings", "--output", "TYPE", path).Output()
 	if err != nil {

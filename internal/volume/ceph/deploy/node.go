@@ -152,7 +152,8 @@ func (n Node) Bootstrap(ctx context.Context, name, key string) error {
 		for _, kind := range []string{Mon, Mgr, MDS, OSD} {
 			keyring = fmt.Appendf(keyring, "caps %s = \"allow *\"\n", kind)
 		}
-		return keyring, cephcli.Exec(ctx, "monmaptool", "--conf", n.conf(), "--create", "--fsid", n.FSID, "--addv", name, MonHost(n.Address), monmap)
+		return keyring, cephcli.Exec(ctx, "monmaptool", "--conf", n.conf(), "--create", "--fsid", n.FSID, "--addv",
+			name, MonHost(n.Address), monmap)
 	})
 }
 

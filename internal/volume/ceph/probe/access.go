@@ -54,7 +54,8 @@ func Access(ctx context.Context, to *argonv1.CephConnection, key string) (cluste
 		return Cluster{}, err
 	}
 	if _, err := c.Run(ctx, "ceph", "osd", "blocklist", "add", unusedClient, "1"); err != nil {
-		return Cluster{}, fmt.Errorf("client.%s cannot blocklist clients, which fencing requires (monitor capability \"profile rbd\"): %w", c.User, err)
+		return Cluster{}, fmt.Errorf("client.%s cannot blocklist clients, which fencing requires (monitor capability \"profile rbd\"): %w",
+			c.User, err)
 	}
 	if cluster.Addresses, err = Addresses(ctx, c); err != nil {
 		return Cluster{}, err
@@ -95,7 +96,9 @@ func checkFileSystem(ctx context.Context, c *cephcli.Client) error {
 	if c.FileSystem == "" {
 		return nil
 	}
-	for _, args := range [][]string{{"fs", "get", c.FileSystem}, {"fs", "subvolumegroup", "ls", c.FileSystem}, {"auth", "get-key", "client." + c.User}} {
+	for _, args := range [][]string{
+		{"fs", "get", c.FileSystem}, {"fs", "subvolumegroup", "ls", c.FileSystem}, {"auth", "get-key", "client." + c.User},
+	} {
 		switch _, err := c.Run(ctx, "ceph", args...); {
 		case errors.Is(err, syscall.ENOENT):
 			return fmt.Errorf("file system %s does not exist", c.FileSystem)

@@ -59,7 +59,8 @@ func (c clusterStatus) summarize() *argonv1.StoreStatus {
 	}
 	status.Detail = fieldlimit.Truncate(strings.Join(messages, "; "))
 	for _, state := range c.Pgmap.States {
-		if !strings.Contains(state.Name, "active") || strings.Contains(state.Name, "degraded") || strings.Contains(state.Name, "undersized") {
+		if !strings.Contains(state.Name, "active") || strings.Contains(state.Name, "degraded") ||
+			strings.Contains(state.Name, "undersized") {
 			status.RedundancyReduced = true
 		}
 	}

@@ -66,7 +66,8 @@ func openGateway(ctx context.Context, dir string, i image) (*gateway, error) {
 
 func gatewayArgs(socket string, i image) []string {
 	escape := strings.NewReplacer(",", ",,").Replace
-	options := fmt.Sprintf("driver=rbd,conf=%s,user=%s,pool=%s,image=%s", escape(i.client.Conf), escape(i.client.User), escape(i.client.Pool), escape(i.name))
+	options := fmt.Sprintf("driver=rbd,conf=%s,user=%s,pool=%s,image=%s",
+		escape(i.client.Conf), escape(i.client.User), escape(i.client.Pool), escape(i.name))
 	args := []string{"--socket", socket, "--shared", strconv.Itoa(gatewayConnections), "--cache=none", "--discard=unmap", "--image-opts"}
 	if i.snapshot != "" {
 		return append(args, "--read-only", options+",snapshot="+i.snapshot)

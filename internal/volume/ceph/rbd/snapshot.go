@@ -61,7 +61,8 @@ func (a *attachment) takeSnapshot(s *session, requested *argonv1.Snapshot) error
 	return a.update(func(v *argonv1.Volume, i *argonv1.RbdImage) {
 		track(i) // If the request was withdrawn meanwhile, the snapshot must still be deleted.
 		if snapshot := record.Snapshot(v, requested.GetId()); snapshot != nil {
-			snapshot.State, snapshot.SizeBytes, snapshot.Created = argonv1.SnapshotState_SNAPSHOT_STATE_READY, v.GetSizeBytes(), timestamppb.Now()
+			snapshot.State, snapshot.SizeBytes, snapshot.Created = argonv1.SnapshotState_SNAPSHOT_STATE_READY,
+				v.GetSizeBytes(), timestamppb.Now()
 		}
 	})
 }

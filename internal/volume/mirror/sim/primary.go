@@ -57,7 +57,10 @@ type request struct {
 
 // attach acquires the volume and starts a primary on the server.
 func (w *world) attach(s *server) {
-	h := &primary{w: w, number: len(w.primaries) + 1, server: s, run: s.run, conns: map[uint32]*conn{}, dials: map[uint32]bool{}, bytes: map[*volume.Request]*request{}}
+	h := &primary{
+		w: w, number: len(w.primaries) + 1, server: s, run: s.run, conns: map[uint32]*conn{}, dials: map[uint32]bool{},
+		bytes: map[*volume.Request]*request{},
+	}
 	w.primaries = append(w.primaries, h)
 	w.current = h
 	w.stats.Attachments++

@@ -285,7 +285,8 @@ func (w *world) maintenance(s *server) {
 	w.after(w.between(20*time.Millisecond, 500*time.Millisecond), func() {
 		if s.up && s.view != nil && !w.uncompacted {
 			// Ignore disk failures here, because the primary is responsible for detecting them.
-			if err := errors.Join(s.compact(), s.flatten()); err != nil && !s.dead && !errors.Is(err, volume.ErrNoSpace) && !errors.Is(err, replica.ErrFailed) {
+			err := errors.Join(s.compact(), s.flatten())
+			if err != nil && !s.dead && !errors.Is(err, volume.ErrNoSpace) && !errors.Is(err, replica.ErrFailed) {
 				w.fail("%s: reclaim space: %w", s.name, err)
 			}
 		}

@@ -43,7 +43,10 @@ func Run(o Options) Result {
 }
 
 func newWorld(o Options) *world {
-	w := &world{opts: o, rng: rand.New(rand.NewPCG(o.Seed, 0)), cut: map[[2]int]bool{}, kept: map[uint32]*savedSnapshot{}, checker: NewChecker(maxSectors), retireReplicas: o.Seed%4 == 0}
+	w := &world{
+		opts: o, rng: rand.New(rand.NewPCG(o.Seed, 0)), cut: map[[2]int]bool{}, kept: map[uint32]*savedSnapshot{},
+		checker: NewChecker(maxSectors), retireReplicas: o.Seed%4 == 0,
+	}
 	pauses := []time.Duration{20 * time.Millisecond, 200 * time.Millisecond, time.Second}
 	w.think = pauses[w.rng.IntN(len(pauses))]
 	return w
@@ -129,7 +132,8 @@ func (w *world) heal() {
 		return
 	}
 	if !whole() {
-		w.fail("volume did not recover within %s after faults stopped: epoch %d%s", healTimeout, w.catalog.volume.GetEpoch(), replicaStates(w.catalog.volume))
+		w.fail("volume did not recover within %s after faults stopped: epoch %d%s",
+			healTimeout, w.catalog.volume.GetEpoch(), replicaStates(w.catalog.volume))
 		return
 	}
 	w.run(w.now+3*time.Second, func() bool { return false })

@@ -258,7 +258,8 @@ func (h *primary) dial(peer uint32) {
 			return
 		}
 		sess, info, err := r.Seal(h.epoch, h.server.name)
-		w.trace("%s sealed in epoch %d for primary %d: incarnation %d, health %d, %v", s.name, h.epoch, h.number, info.Incarnation, info.Health, err)
+		w.trace("%s sealed in epoch %d for primary %d: incarnation %d, health %d, %v",
+			s.name, h.epoch, h.number, info.Incarnation, info.Health, err)
 		c := &conn{h: h, server: s, run: s.run, peer: peer, sess: sess, open: err == nil}
 		w.after(w.delay(), func() { h.dialled(c, info, err, again) })
 	})
