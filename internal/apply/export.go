@@ -36,7 +36,7 @@ func (c Service) ListDocuments(ctx context.Context, req *argonv1.ListDocumentsRe
 		return nil, resource.NotFound(req.GetKind(), req.GetName())
 	}
 	page, next, err := resource.Page(req, now.listEntries, func(e listEntry) bool {
-		if req.GetKind() != "" && req.GetKind() != e.kind.name() || req.GetKind() == "" && now.onlyOnRequest(resource.ProjectFrom(ctx), e) {
+		if req.GetKind() != "" && req.GetKind() != e.kind.name() || req.GetKind() == "" && now.onlyOnRequest(e) {
 			return false
 		}
 		listed := e.name == req.GetName() ||
@@ -241,10 +241,10 @@ func encodeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
 // onlyOnRequest reports whether a resource is omitted from the list of all kinds in a project. The
 // cluster-wide resources are listed with the default project, which itself is listed once it has
 // settings. Secrets are omitted, because their documents lack the values that would recreate them.
-func (p *State) onlyOnRequest(project string, e listEntry) bool {
+func (p *State) onlyOnRequest(e listEntry) bool {
 	req, ok := p.resources[object(e.kind.name(), e.name)].(*argonv1.CreateProjectRequest)
 	if ok && e.name == record.DefaultProject && proto.Size(req.GetSpec()) == 0 {
 		return true
 	}
-	return project != "" && e.kind.clusterWide() || e.kind.name() == catalog.KindSecret
+	return p.project != "" && e.kind.clusterWide() || e.kind.name() == catalog.KindSecret
 }

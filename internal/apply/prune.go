@@ -151,7 +151,8 @@ func (p pruner) matches(key resource.Object) bool {
 	if meta == nil || p.declared[key] || key.Kind == catalog.KindVolume && p.state.ownerOf(key.Name) != "" {
 		return false
 	}
-	return p.deleted[key] || len(p.selector) > 0 && resource.HasLabels(meta.GetLabels(), p.selector)
+	inScope := p.state.project == "" || !kindNamed(key.Kind).clusterWide()
+	return p.deleted[key] || inScope && len(p.selector) > 0 && resource.HasLabels(meta.GetLabels(), p.selector)
 }
 
 // inheritedLabel checks whether a cloned resource matches the selector through a label that it

@@ -25,6 +25,8 @@ func object(kind, name string) resource.Object { return resource.Object{Kind: ki
 
 // State is a snapshot of the cluster's resources.
 type State struct {
+	// project is the key of the selected project.
+	project string
 	// resources holds one create request for each resource. The request would recreate that
 	// resource in its current state.
 	resources map[resource.Object]proto.Message
@@ -91,6 +93,7 @@ func (p *State) refer(kind string, meta *argonv1.Meta, words ...string) {
 // resources.
 func ReadState(ctx context.Context, c Service) (*State, error) {
 	p := newState()
+	p.project = resource.ProjectFrom(ctx)
 	p.names[object(catalog.KindNetwork, "user")] = "user"
 	admin := resource.IsClusterAdmin(ctx, c.Env.CachedState(ctx))
 	for _, k := range slices.Concat(kinds, referencedKinds) {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 )
 
 // This file converts the human-readable values in a YAML document to the form that the protobuf
@@ -111,6 +112,9 @@ func (t translator) value(v any, f protoreflect.FieldDescriptor, path string) (a
 	case protoreflect.BoolKind:
 		return boolValue(v, path)
 	case protoreflect.StringKind, protoreflect.BytesKind:
+		if !isText && schema.IsSecret(f) {
+			v = "the value"
+		}
 		if !isText {
 			return nil, fmt.Errorf("%s: %v is not a string: put it in quotes", path, v)
 		}

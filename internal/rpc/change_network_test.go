@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -68,6 +69,11 @@ func TestSetNetwork(t *testing.T) {
 		}
 	}
 	peer := &argonv1.BgpPeer{Address: "2001:db8::1", As: 64513, OwnAs: 64512, Password: "secret"}
+	for ip, want := range map[string]string{"2001:DB8::1": "BGP peer has", "192.0.2.255": "192.0.2.255", "192.0.2.0": "192.0.2.0"} {
+		if err := w.createFloatingIP("reserved", "lab", ip, "web", 179); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("floating IP %s: got %v, want %q", ip, err, want)
+		}
+	}
 	n, err := w.store.Networks.ByName(t.Context(), "lab")
 	w.must(err)
 	if got := n.GetSpec().GetBridged(); got.GetRange() != "192.0.2.90-192.0.2.120" || got.GetGateway() != "" || got.GetBgpPeer().String() != peer.String() || got.GetBridge() != "br1" {

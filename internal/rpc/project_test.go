@@ -211,7 +211,8 @@ func TestSharedBridgedNetwork(t *testing.T) {
 	if res := editor.ok("GetNetwork", `{"name": "lan"}`); res.has("canary") || strings.Count(string(res), `"mac"`) != 1 {
 		t.Errorf("the network lists another project's machine: %s", res)
 	}
-	editor.fails("not_found", "DeleteNetwork", `{"name": "lan"}`)
+	editor.fails("shared by another project", "DeleteNetwork", `{"name": "lan"}`)
+	editor.fails("shared by another project", "CreateFirewallRule", `{"name": "r", "spec": {"networkId": "lan", "action": 2}}`)
 	w.root.fails("shared with other projects", "DeleteNetwork", `{"name": "lan"}`)
 	w.root.fails("still has workloads", "SetProject", `{"name": "shop", "updateMask": "networkIds"}`)
 }

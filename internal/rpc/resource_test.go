@@ -446,3 +446,13 @@ func TestProjectRemovalRespectsProtectedNetwork(t *testing.T) {
 	w.root.in("new").ok("UpdateResource", "{%s}", resourceField("network", `"name": "default", "deletionProtection": true`, "{}"))
 	w.root.fails("deletion protection", "RemoveProject", `{"name": "new"}`)
 }
+
+func TestPruneInAProjectSparesTheCluster(t *testing.T) {
+	w := newTenants(t)
+	w.root.ok("CreateResource", "{%s}", resourceField("group", `"name": "staff", "labels": {"a": "b"}`, "{}"))
+	for project, want := range map[string]bool{"default": true, "shop": false} {
+		if plan := w.root.in(project).ok("PlanApply", `{"delete": true, "pruneSelector": {"a": "b"}}`); plan.has("staff") != want {
+			t.Errorf("in project %s: %s", project, plan)
+		}
+	}
+}

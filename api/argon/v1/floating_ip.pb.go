@@ -167,7 +167,8 @@ type FloatingIPSpec struct {
 	// answers ARP and neighbor discovery for the address on that network.
 	NetworkId string `protobuf:"bytes,1,opt,name=network_id,json=networkId,proto3" json:"network_id,omitempty"`
 	// The addresses, such as "192.0.2.50": one IPv4 address, one IPv6 address, or both.
-	Ips           []string          `protobuf:"bytes,2,rep,name=ips,proto3" json:"ips,omitempty"`
+	Ips []string `protobuf:"bytes,2,rep,name=ips,proto3" json:"ips,omitempty"`
+	// The destination, which is required.
 	To            *FloatingIPTarget `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -369,8 +369,9 @@ type BgpPeer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The router's address, such as "192.0.2.1" or "2001:db8::1".
 	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	// The AS numbers of the router and of the servers. They may be equal.
-	As    uint32 `protobuf:"varint,2,opt,name=as,proto3" json:"as,omitempty"`
+	// The AS number of the router.
+	As uint32 `protobuf:"varint,2,opt,name=as,proto3" json:"as,omitempty"`
+	// The AS number of the servers, which may equal the router's.
 	OwnAs uint32 `protobuf:"varint,3,opt,name=own_as,json=ownAs,proto3" json:"own_as,omitempty"`
 	// The TCP MD5 password (RFC 2385), or empty for none. The API does not return it.
 	Password string `protobuf:"bytes,4,opt,name=password,proto3" json:"password,omitempty"`

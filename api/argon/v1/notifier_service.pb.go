@@ -161,13 +161,17 @@ func (x *NotifierStatus) GetProblem() string {
 
 // Exactly one of webhook_url and smtp_server is required.
 type NotifierSpec struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	WebhookUrl string                 `protobuf:"bytes,1,opt,name=webhook_url,json=webhookUrl,proto3" json:"webhook_url,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The URL to which notifications are posted as JSON. It is stored encrypted.
+	WebhookUrl string `protobuf:"bytes,1,opt,name=webhook_url,json=webhookUrl,proto3" json:"webhook_url,omitempty"`
 	// HOST:PORT.
-	SmtpServer string   `protobuf:"bytes,2,opt,name=smtp_server,json=smtpServer,proto3" json:"smtp_server,omitempty"`
-	SmtpUser   string   `protobuf:"bytes,3,opt,name=smtp_user,json=smtpUser,proto3" json:"smtp_user,omitempty"`
-	From       string   `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
-	To         []string `protobuf:"bytes,5,rep,name=to,proto3" json:"to,omitempty"`
+	SmtpServer string `protobuf:"bytes,2,opt,name=smtp_server,json=smtpServer,proto3" json:"smtp_server,omitempty"`
+	// The user who logs in to the SMTP server.
+	SmtpUser string `protobuf:"bytes,3,opt,name=smtp_user,json=smtpUser,proto3" json:"smtp_user,omitempty"`
+	// The email address of the sender.
+	From string `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
+	// The email addresses of the recipients.
+	To []string `protobuf:"bytes,5,rep,name=to,proto3" json:"to,omitempty"`
 	// Send mail without TLS.
 	SmtpPlaintext bool `protobuf:"varint,6,opt,name=smtp_plaintext,json=smtpPlaintext,proto3" json:"smtp_plaintext,omitempty"`
 	// The CA certificates that verify the destination. If empty, the system roots are used.

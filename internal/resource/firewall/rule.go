@@ -110,7 +110,8 @@ func plan(_ context.Context, w standard.Write, old, r *catalogv1.FirewallRule) e
 	st, s := w.State, r.GetSpec()
 	n := st.Networks.Get(s.GetNetworkId())
 	if !st.Owns(n) { // The rules of a shared network would apply to other projects.
-		return resource.NotFound(catalog.KindNetwork, n.GetMeta().GetName())
+		return resource.Errorf(resource.ReasonNotAllowed, "%s: network %s is shared by another project, which sets its rules",
+			object(r), n.GetMeta().GetName())
 	}
 	if old.GetSpec().GetPriority() != s.GetPriority() {
 		w.Txn.Touch(n) // This conflicts with another rule that takes the same priority.

@@ -156,6 +156,14 @@ func checkFreeInBridged(st *catalog.State, n *catalogv1.Network, is resource.Obj
 		return resource.Errorf(resource.ReasonInUse, "%s: %s has %s already: choose another address", is, owner, a)
 	}
 	lan := n.GetSpec().GetBridged()
+	for _, p := range record.Subnets(n) {
+		if err := ipam.CheckHost(p, a); err != nil && p.Contains(a) {
+			return resource.Invalidf("%s: %w", is, err)
+		}
+	}
+	if isBGPPeer(lan, a) {
+		return resource.Errorf(resource.ReasonInUse, "%s: the BGP peer has %s already: choose another address", is, a)
+	}
 	if a.String() == lan.GetGateway() {
 		return resource.Errorf(resource.ReasonInUse,
 			"%s: the gateway of network %s has %s already: choose another address", is, n.GetMeta().GetName(), a)
@@ -207,7 +215,7 @@ func checkOnLink(st *catalog.State, is resource.Object, a netip.Addr) error {
 
 // checkAddress returns an error if an address cannot be assigned to a machine in the network. In a
 // bridged network the operator is responsible for choosing a free address, so the only conflicts
-// detected are with servers, floating IPs, the console IP and the gateway.
+// detected are with servers, floating IPs, the console IP, the gateway and the BGP peer.
 func checkAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, a netip.Addr) error {
 	lan := n.GetSpec().GetBridged()
 	if lan == nil {
@@ -229,7 +237,15 @@ func checkAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, a net
 	if a.String() == lan.GetGateway() {
 		return fmt.Errorf("address %s belongs to the gateway", a)
 	}
+	if isBGPPeer(lan, a) {
+		return fmt.Errorf("address %s belongs to the BGP peer", a)
+	}
 	return ipam.CheckHost(p, a)
+}
+
+func isBGPPeer(lan *argonv1.Bridged, a netip.Addr) bool {
+	peer, _ := netip.ParseAddr(lan.GetBgpPeer().GetAddress())
+	return peer == a
 }
 
 // serversWithout returns the names of the servers that cannot connect to a bridged network.

@@ -175,11 +175,14 @@ func (w Write) rename(k Kind, r schema.Object, name string) error {
 // find returns the record that meta names. It checks the ID and the revision, if meta has them.
 func (w Write) find(k Kind, meta *argonv1.Meta) (schema.Object, error) {
 	r := w.State.Lookup(k.Name(), meta.GetName())
-	if r == nil || catalog.OwnedByProjects(k.Name()) && !w.State.Owns(r) {
+	if r == nil {
 		return nil, resource.NotFound(k.Name(), meta.GetName())
 	}
+	is := resource.Object{Kind: k.Name(), Name: meta.GetName()}
+	if catalog.OwnedByProjects(k.Name()) && !w.State.Owns(r) {
+		return nil, resource.Errorf(resource.ReasonNotAllowed, "%s is shared by another project: change it there", is)
+	}
 	if id := meta.GetId(); id != "" && id != r.GetMeta().GetId() || meta.GetRevision() > w.State.Revision {
-		is := resource.Object{Kind: k.Name(), Name: meta.GetName()}
 		return nil, resource.Errorf(resource.ReasonConflict, "%s has another ID or revision: reload it and try again", is)
 	}
 	return r, resource.CheckRevision(k.Name(), r.GetMeta(), meta)
