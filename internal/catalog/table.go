@@ -222,14 +222,17 @@ func (t *table[T]) Update(ctx context.Context, id string, change func(T) error) 
 		if err != nil {
 			return r, err
 		}
-		old := proto.CloneOf(r)
+		var old Record
+		if schema.Kind(t.kind) != nil {
+			old = proto.Clone(r)
+		}
 		if err := change(r); err != nil {
 			if errors.Is(err, ErrUnchanged) {
 				return r, nil
 			}
 			return r, err
 		}
-		if schema.Kind(t.kind) != nil && !sameSpec(old, r) {
+		if old != nil && !sameSpec(old, r) {
 			return r, errSpecChanged(t.kind)
 		}
 		err = t.Put(ctx, r)

@@ -161,7 +161,7 @@ func checkFreeInBridged(st *catalog.State, n *catalogv1.Network, is resource.Obj
 			return resource.Invalidf("%s: %w", is, err)
 		}
 	}
-	if isBGPPeer(lan, a) {
+	if record.SameAddress(lan.GetBgpPeer().GetAddress(), a.String()) {
 		return resource.Errorf(resource.ReasonInUse, "%s: the BGP peer has %s already: choose another address", is, a)
 	}
 	if a.String() == lan.GetGateway() {
@@ -237,15 +237,10 @@ func checkAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, a net
 	if a.String() == lan.GetGateway() {
 		return fmt.Errorf("address %s belongs to the gateway", a)
 	}
-	if isBGPPeer(lan, a) {
+	if record.SameAddress(lan.GetBgpPeer().GetAddress(), a.String()) {
 		return fmt.Errorf("address %s belongs to the BGP peer", a)
 	}
 	return ipam.CheckHost(p, a)
-}
-
-func isBGPPeer(lan *argonv1.Bridged, a netip.Addr) bool {
-	peer, _ := netip.ParseAddr(lan.GetBgpPeer().GetAddress())
-	return peer == a
 }
 
 // serversWithout returns the names of the servers that cannot connect to a bridged network.

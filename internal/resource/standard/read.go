@@ -96,9 +96,10 @@ func (s Service) ListWithSecrets(ctx context.Context, kind string) (list []schem
 		return nil, err
 	}
 	res, err := s.list(ctx, st, &argonv1.ListResourcesRequest{Kind: kind})
+	admin := resource.IsClusterAdmin(ctx, st)
 	for _, wrapped := range res.GetResources() {
 		shown := schema.Unwrap(wrapped)
-		if resource.IsClusterAdmin(ctx, st) {
+		if admin {
 			k.reveal(ctx, s.Env, st, st.Lookup(kind, shown.GetMeta().GetName()), shown)
 		}
 		list = append(list, shown)
