@@ -149,11 +149,14 @@ func TestKVMFaults(t *testing.T) {
 func (k *kvmCluster) exhaustMemory(h *harness.EmulatedHost) {
 	const daemonPID = "pgrep -f role=[d]aemon"
 	daemon := h.Run(daemonPID)
-	if got := h.Run("cat /sys/fs/cgroup/$(cut -d: -f3 /proc/" + daemon + "/cgroup)/cpu.weight"); got != "1000" {
+	group := "/sys/fs/cgroup" + h.Run("cut -d: -f3 /proc/"+daemon+"/cgroup")
+	if got := h.Run("cat " + group + "/cpu.weight"); got != "1000" {
 		k.T.Errorf("the daemon's CPU weight is %s, want 1000", got)
 	}
 	h.Run("mount -t tmpfs -o size=200% hog /mnt && fallocate -l 1700M /mnt/first")
 	h.Run("until grep -q '^oom_kill [^0]' /proc/vmstat; do head -c 48M /dev/zero >>/mnt/rest; done; umount /mnt")
+	k.T.Logf("the daemon's waits for memory:\n%s",
+		h.Run("cd "+group+"; cat memory.pressure; grep -E '^(pgmajfault|workingset_refault_file) ' memory.stat"))
 	if got := h.Run("dmesg | grep 'Out of memory'"); !strings.Contains(got, "qemu") {
 		k.T.Errorf("the kernel has not killed QEMU: %s", got)
 	}
