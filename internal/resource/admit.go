@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
@@ -59,6 +60,9 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 	}
 	for _, w := range writes {
 		if err := checkReferences(next, w); err != nil {
+			return err
+		}
+		if err := admitUUID(next, txn, w); err != nil {
 			return err
 		}
 		if err := admitDevices(st, txn, project, w, admin); err != nil {
@@ -176,6 +180,34 @@ func checkReferences(next *catalog.State, w catalog.Write) error {
 	}
 	if i := next.Images.Get(spec.GetContainer().GetImageId()); i != nil && !next.Owns(i) {
 		return NotFound(catalog.KindImage, i.GetMeta().GetId())
+	}
+	return nil
+}
+
+// admitUUID keeps system UUIDs unique in a project.
+func admitUUID(next *catalog.State, txn *catalog.Txn, w catalog.Write) error {
+	m, isMachine := w.New.(*argonv1.Machine)
+	old, _ := w.Old.(*argonv1.Machine)
+	switch {
+	case !isMachine || w.Deleted || record.SystemUUID(m) == record.SystemUUID(old):
+		return nil
+	case old == nil && m.GetSpec().GetSystemUuid() == "" && m.GetOriginalId() == "":
+		return nil // The UUID is derived from a new ID.
+	}
+	if other := MachineWithUUID(next, record.SystemUUID(m), m.GetMeta().GetId()); other != nil {
+		return Errorf(ReasonInUse, "%s: machine %s has the same system UUID: choose another one",
+			Object{w.Kind, m.GetMeta().GetName()}, other.GetMeta().GetName())
+	}
+	txn.Serialize(next.Revision)
+	return nil
+}
+
+// MachineWithUUID returns the machine in the selected project that has a system UUID, or nil.
+func MachineWithUUID(st *catalog.State, uuid, exceptID string) *argonv1.Machine {
+	for m := range st.Machines.InProject() {
+		if m.GetMeta().GetId() != exceptID && strings.EqualFold(record.SystemUUID(m), uuid) {
+			return m
+		}
 	}
 	return nil
 }

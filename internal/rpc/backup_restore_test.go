@@ -170,6 +170,12 @@ func TestRestoresKeepSystemUUIDAndCopiesReplaceIt(t *testing.T) {
 					t.Errorf("machine %s has the UUID %s, and the original had %s", name, got, original)
 				}
 			}
+			w.drop("db")
+			shop.ok("CreateMachine", newMachine, "heir", `, "systemUuid": "`+original+`"`)
+			w.run(shop, "RestoreBackup", `{"name": "machine/db"}`)
+			if record.SystemUUID(w.machineNamed("db")) == original {
+				t.Error("the restored machine has the UUID of another machine")
+			}
 		})
 	}
 }

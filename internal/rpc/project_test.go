@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"path"
@@ -10,6 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -18,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 const (
@@ -320,7 +323,21 @@ func TestSystemUUIDIsUniqueInItsProject(t *testing.T) {
 	shop.ok("CreateMachine", newMachine, "b", "")
 	shop.fails("machine a has the same system UUID", "SetMachine", set, "b", strings.ToLower(id))
 	shop.ok("SetMachine", set, "a", strings.ToLower(id))
-	w.root.in("lab").ok("CreateMachine", newMachine, "a", spec)
+
+	lab := w.root.in("lab")
+	lab.ok("CreateMachine", newMachine, "b", "")
+	lab.ok("CreateMachine", newMachine, "a", "")
+	var overtake sync.Once
+	err := w.env.Update(resource.WithProject(t.Context(), "lab"), func(st *catalog.State, txn *catalog.Txn) error {
+		overtake.Do(func() { lab.ok("SetMachine", set, "a", id) })
+		m := proto.CloneOf(catalog.Named(&st.Machines, "b"))
+		m.Spec.SystemUuid = id
+		txn.Put(m)
+		return nil
+	})
+	if refusal, ok := errors.AsType[*resource.Error](err); !ok || refusal.Detail.GetReason() != resource.ReasonInUse {
+		t.Errorf("a concurrent write of the same UUID: got %v, want a refusal", err)
+	}
 }
 
 func TestSetMachineVersion(t *testing.T) {

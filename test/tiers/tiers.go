@@ -73,7 +73,7 @@ var Long = []string{
 	// This test needs SeaweedFS.
 	"TestBackupRemoteTargets",
 	// Outages that last for minutes in total.
-	"TestOutages", "TestShareFailover", "TestStopDuringSlowMigration",
+	"TestOutages", "TestShareFailover", "TestStopDuringSlowMigration", "TestStallingVoters",
 }
 
 // Debian13 lists the tests in Long that `make qualify` repeats on Debian 13, with its NFS-Ganesha and Ceph.

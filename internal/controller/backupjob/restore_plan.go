@@ -249,6 +249,15 @@ func (p *plan) meta(saved *argonv1.Meta) (*argonv1.Meta, error) {
 	return meta, p.copyLabels(meta, saved, p.old.Meta)
 }
 
+// keepsUUID reports whether a restored machine can have the system UUID that it had at the backup.
+func (p *plan) keepsUUID(st *catalog.State, m *argonv1.Machine) bool {
+	other := resource.MachineWithUUID(st, record.SystemUUID(p.definition.GetMachine()), m.GetMeta().GetId())
+	if other != nil {
+		p.notef("machine %s has the same system UUID, so the restored machine gets a new one", other.GetMeta().GetName())
+	}
+	return other == nil
+}
+
 func (p *plan) machine(ctx context.Context, st *catalog.State) (err error) {
 	saved := p.definition.GetMachine()
 	m := cmp.Or(proto.CloneOf(p.old.Machine), &argonv1.Machine{
@@ -270,7 +279,7 @@ func (p *plan) machine(ctx context.Context, st *catalog.State) (err error) {
 	}
 	p.dropMissing(st, m.GetSpec())
 	// With a new identity, cloud-init runs again and configures the new MAC addresses.
-	if m.OriginalId = ""; p.chooseAddresses(st, m.GetMeta(), m.GetSpec().GetNetworks()) {
+	if m.OriginalId = ""; p.chooseAddresses(st, m.GetMeta(), m.GetSpec().GetNetworks()) && p.keepsUUID(st, m) {
 		m.OriginalId = record.OriginalID(saved)
 	} else {
 		m.Spec.SystemUuid = ""
@@ -306,7 +315,8 @@ func (p *plan) machineWithMemory(st *catalog.State, m *argonv1.Machine) error {
 	if err := machines.PlanRestore(st, p.txn, p.old.Machine, m); err != nil {
 		return err
 	}
-	if m.GetOriginalId() == "" {
+	sameMAC := func(a, b *argonv1.NetworkInterface) bool { return a.GetMac() == b.GetMac() }
+	if !slices.EqualFunc(m.GetSpec().GetNetworks(), p.definition.GetMachine().GetSpec().GetNetworks(), sameMAC) {
 		p.notef("the guest uses its former MAC and IP addresses, which are blocked, until it reboots")
 	}
 	c := &argonv1.Checkpoint{

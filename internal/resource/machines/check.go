@@ -120,28 +120,6 @@ func checkNameFree(st *catalog.State, name string) error {
 	return nil
 }
 
-// checkUUIDFree returns an error if another machine in the project has a system UUID, which may be "".
-func checkUUIDFree(st *catalog.State, machine, id string) error {
-	if other := machineWithUUID(st, id); other != nil && other.GetMeta().GetName() != machine {
-		return resource.Errorf(resource.ReasonInUse, "%s: machine %s has the same system UUID: choose another one",
-			resource.Object{Kind: "machine", Name: machine}, other.GetMeta().GetName())
-	}
-	return nil
-}
-
-// machineWithUUID returns the project's machine that has a system UUID, or nil.
-func machineWithUUID(st *catalog.State, id string) *argonv1.Machine {
-	if id == "" {
-		return nil
-	}
-	for m := range st.Machines.InProject() {
-		if strings.EqualFold(record.SystemUUID(m), id) {
-			return m
-		}
-	}
-	return nil
-}
-
 // CheckPortsFree returns an error if another machine or Argon itself uses one of the ports. The
 // check is cluster-wide, because a published port is opened on every server.
 func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.PublishedPort) error {

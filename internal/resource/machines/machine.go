@@ -75,7 +75,7 @@ func planMachine(
 	env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argonv1.CreateMachineRequest, owns bool,
 ) (m *argonv1.Machine, disk *argonv1.Volume, err error) {
 	name := req.GetName()
-	if err := cmp.Or(checkNameFree(st, name), checkUUIDFree(st, name, req.GetSpec().GetSystemUuid())); err != nil {
+	if err := checkNameFree(st, name); err != nil {
 		return nil, nil, err
 	}
 	if err := CheckPortsFree(st, name, req.GetSpec().GetPorts()); err != nil {

@@ -46,11 +46,6 @@ func planUpdate(
 	if err := checkSpec(name, m.GetSpec()); err != nil {
 		return nil, err
 	}
-	if id := m.GetSpec().GetSystemUuid(); id != old.GetSpec().GetSystemUuid() {
-		if err := checkUUIDFree(st, name, id); err != nil {
-			return nil, err
-		}
-	}
 	if !proto.Equal(old.GetSpec().GetContainer(), m.GetSpec().GetContainer()) {
 		if err := setMachineApp(st, txn, old, m); err != nil {
 			return nil, err

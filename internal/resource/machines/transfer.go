@@ -475,7 +475,7 @@ func (w *exportWriter) Write(p []byte) (int, error) {
 
 // clearDuplicateUUID clears the system UUID of an imported machine if another machine in the project has it.
 func clearDuplicateUUID(st *catalog.State, s *argonv1.MachineSpec) (warnings []string) {
-	if m := machineWithUUID(st, s.GetSystemUuid()); m != nil {
+	if m := resource.MachineWithUUID(st, s.GetSystemUuid(), ""); m != nil {
 		s.SystemUuid = ""
 		return []string{fmt.Sprintf("machine %s has the same system UUID: the import gets a new one", m.GetMeta().GetName())}
 	}

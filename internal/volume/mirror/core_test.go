@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -160,5 +161,19 @@ func TestHungDiskRetainsBuffers(t *testing.T) {
 	}
 	if !write.Retained {
 		t.Error("the write's buffer is not marked as retained")
+	}
+}
+
+func TestLateReplicaIsNotCalledRestarted(t *testing.T) {
+	v, cfg := testVolume(inSyncState, inSyncState), DefaultConfig()
+	v.Attachment = &argonv1.Attachment{ServerId: "a"}
+	cfg.Epoch, cfg.Size, cfg.Clean = v.GetEpoch(), int64(v.GetSizeBytes()), true
+	c, info := NewCore(cfg, v), wire.Info{Incarnation: 1, Health: wire.Good}
+	c.Start(0)
+	c.PeerUp(0, 1, 1, info)
+	c.Tick(cfg.Timeout)
+	c.PeerUp(cfg.Timeout, 2, 1, info)
+	if got := c.peer(2).reason; !strings.Contains(got, "did not respond") {
+		t.Errorf("the late replica leaves because it %s", got)
 	}
 }

@@ -228,7 +228,11 @@ func (c *Core) PeerUp(now time.Duration, id uint32, session uint64, info wire.In
 			c.markDiskFailed(p, "disk", errors.New("earlier"))
 			return
 		case info.Incarnation != p.incarnation && !c.breaks(BreakIgnoreIncarnation):
-			c.markLost(p, "restarted and may have lost writes")
+			reason := "restarted and may have lost writes"
+			if p.incarnation == 0 { // The replica missed the attachment, so no incarnation was agreed on.
+				reason = p.reason
+			}
+			c.markLost(p, reason)
 			return
 		}
 		c.sendPending(p)
