@@ -60,7 +60,7 @@ func CommonMachineVersion(on *argonv1.Server, servers iter.Seq[*argonv1.Server])
 // CanPin reports whether a server may pin a machine to a version. The version must not prevent a failover: another
 // compute server has it, or none is known to lack it.
 func CanPin(version, serverID string, servers iter.Seq[*argonv1.Server]) bool {
-	if !IsMachineVersion(version) {
+	if !IsMachineVersion(version) || VersionRank(version) < VersionRank(OldestQEMU) {
 		return false
 	}
 	lacking := false

@@ -67,10 +67,10 @@ func TestKVMProcessor(t *testing.T) {
 
 func TestConfinedServerCannotRemoveDefenses(t *testing.T) {
 	const v2 = argonv1.CpuLevel_CPU_LEVEL_V2
-	here, liar, h := qemuServer("Intel", v2, "smep spec-ctrl aes", ""), qemuServer("Intel", v2, "", ""), &argonv1.Hardware{}
+	here, liar, h := qemuServer("Intel", v2, "smep spec-ctrl bhi-ctrl aes", ""), qemuServer("Intel", v2, "", ""), &argonv1.Hardware{}
 	SetRole(liar, RoleVote, false)
 	SetKVMProcessor(h, nil, nil, here, slices.Values([]*argonv1.Server{here, liar}))
-	if got := strings.Join(h.GetCpuFeatures(), " "); got != "smep spec-ctrl" {
+	if got := strings.Join(h.GetCpuFeatures(), " "); got != "smep spec-ctrl bhi-ctrl" {
 		t.Errorf("got the features %q", got)
 	}
 }

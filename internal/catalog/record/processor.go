@@ -76,6 +76,8 @@ const (
 	// essentialFeatures are the defenses that every CPU since 2017 has with current microcode. A confined server, which
 	// may lie about its CPU, cannot remove them from the guests of other servers.
 	essentialFeatures = "smep smap rdrand spec-ctrl stibp ssbd md-clear ibpb amd-ssbd virt-ssbd"
+	// newerDefenses exist only on some CPUs. A confined server cannot remove them either.
+	newerDefenses = "umip flush-l1d bhi-ctrl arch-capabilities ibrs-all fb-clear rfds-clear ibrs amd-stibp auto-ibrs ibpb-brtype"
 	// nestingFeatures are only reported. Guests get them through NestedCPUType.
 	nestingFeatures = "vmx svm"
 	// nestingAssists are the parts of VMX and SVM that depend on a server's kernel, firmware or module parameters, and so
@@ -175,14 +177,14 @@ func candidateFeatures(m *argonv1.Model, level argonv1.CpuLevel) []string {
 }
 
 // withheld returns the features that a guest with a CPU level must do without, so that it can migrate to server s.
-// A confined server cannot withhold an essential feature.
+// A confined server cannot withhold a defense.
 func withheld(features []string, s *argonv1.Server, level argonv1.CpuLevel) []string {
 	if !HasRole(s, RoleCompute) || ProcessorBelow(s, level) {
 		return nil
 	}
 	lacking := without(features, s.GetQemu().GetCpuFeatures())
 	if Confined(s) {
-		return without(lacking, strings.Fields(essentialFeatures))
+		return without(lacking, strings.Fields(essentialFeatures+" "+newerDefenses))
 	}
 	return lacking
 }

@@ -371,9 +371,9 @@ func TestRepairChangesHistoryID(t *testing.T) {
 
 func TestMachineVersionMustBePortable(t *testing.T) {
 	st := fixture()
-	st.Servers.Get("me").Qemu = &argonv1.QemuSupport{MachineVersions: []string{"99.9", "7.2"}}
-	st.Servers.Get("other").Qemu = &argonv1.QemuSupport{MachineVersions: []string{"7.2"}}
-	for version, portable := range map[string]bool{"7.2": true, "99.9": false} {
+	st.Servers.Get("me").Qemu = &argonv1.QemuSupport{MachineVersions: []string{"99.9", "7.2", "2.4"}}
+	st.Servers.Get("other").Qemu = &argonv1.QemuSupport{MachineVersions: []string{"7.2", "2.4"}}
+	for version, portable := range map[string]bool{"7.2": true, "99.9": false, "2.4": false} {
 		was := st.Machines.Get("m-me")
 		is, next := proto.CloneOf(was), proto.CloneOf(was)
 		is.MachineVersion = version

@@ -164,7 +164,9 @@ func processorWarnings(st *catalog.State, hosts []*argonv1.Server) []*argonv1.Hi
 	below := func(level argonv1.CpuLevel) string {
 		var names []string
 		for _, s := range hosts {
-			if record.ProcessorBelow(s, level) {
+			// An unknown level lowers the automatic level, too.
+			lowers := set == argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED && max(s.GetCpuLevel(), argonv1.CpuLevel_CPU_LEVEL_V1) < level
+			if lowers || record.ProcessorBelow(s, level) {
 				names = append(names, s.GetMeta().GetName())
 			}
 		}

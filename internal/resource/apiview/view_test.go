@@ -136,6 +136,7 @@ func TestProcessorWarnings(t *testing.T) {
 		"same level":               {c: v3},
 		"older server":             {c: v2, want: "CPU level v2 because server c has older CPUs than the others [SET_CPU_LEVEL cluster v3]"},
 		"newer server":             {c: v4, want: "CPU level v3 because server a, b has"},
+		"unknown level":            {want: "limited to CPU level v1 because server c"},
 		"older non-compute server": {c: v2, idle: true},
 		"newer non-compute server": {c: v4, idle: true},
 		"level supported by all":   {set: &argonv1.Settings{CpuLevel: v2}, c: v2},
