@@ -2,6 +2,8 @@ package schema
 
 import (
 	"slices"
+	"strings"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -25,6 +27,23 @@ func IsSecret(f protoreflect.FieldDescriptor) bool {
 	return f.Options().(*descriptorpb.FieldOptions).GetDebugRedact()
 }
 
+// IsCreateOnly reports whether a field directs the creation of a resource, and is not stored.
+func IsCreateOnly(f protoreflect.FieldDescriptor) bool {
+	return proto.GetExtension(f.Options(), argonv1.E_CreateOnly).(bool)
+}
+
+// NamesSecret reports whether a field names a secret whose value is copied to another field. See Field.SecretTarget.
+func NamesSecret(f protoreflect.FieldDescriptor) bool { return secretFor(f) != "" }
+
+func secretFor(f protoreflect.FieldDescriptor) string {
+	return proto.GetExtension(f.Options(), argonv1.E_SecretFor).(string)
+}
+
+// IsInputOnly reports whether responses always lack a field.
+func IsInputOnly(f protoreflect.FieldDescriptor) bool {
+	return IsSecret(f) || IsCreateOnly(f) || NamesSecret(f)
+}
+
 // RefersTo returns the declaration of a reference, or nil for another field.
 func RefersTo(f protoreflect.FieldDescriptor) *argonv1.Reference {
 	return proto.GetExtension(f.Options(), argonv1.E_RefersTo).(*argonv1.Reference)
@@ -39,21 +58,36 @@ type Field struct {
 	parents []protoreflect.FieldDescriptor
 }
 
-// Fields returns the matching fields in the spec of a resource or a record. It does not look into lists and maps.
+// Fields returns the fields in the spec of a resource or a record that have a matching option. It does not look into
+// lists and maps.
 func Fields(r Object, matches func(protoreflect.FieldDescriptor) bool) (found []Field) {
-	var visit func(d protoreflect.MessageDescriptor, path string, parents []protoreflect.FieldDescriptor)
-	visit = func(d protoreflect.MessageDescriptor, path string, parents []protoreflect.FieldDescriptor) {
-		for i := range d.Fields().Len() {
-			switch f := d.Fields().Get(i); {
-			case matches(f):
-				found = append(found, Field{f, path + "." + f.TextName(), parents})
-			case !isLeafField(f):
-				visit(f.Message(), path+"."+f.TextName(), append(slices.Clip(parents), f))
-			}
+	spec := Spec(r).ProtoReflect().Descriptor()
+	all, ok := withOptions.Load(spec)
+	if !ok {
+		all, _ = withOptions.LoadOrStore(spec, fieldsWithOptions(spec, SpecPath, nil))
+	}
+	for _, f := range all.([]Field) {
+		if matches(f.FieldDescriptor) {
+			found = append(found, f)
 		}
 	}
-	visit(Spec(r).ProtoReflect().Descriptor(), SpecPath, nil)
 	return found
+}
+
+// withOptions memoizes fieldsWithOptions by the type of the spec, because a list calls Fields for each resource.
+var withOptions sync.Map
+
+func fieldsWithOptions(d protoreflect.MessageDescriptor, path string, parents []protoreflect.FieldDescriptor) (all []Field) {
+	for i := range d.Fields().Len() {
+		f := d.Fields().Get(i)
+		if proto.Size(f.Options()) > 0 {
+			all = append(all, Field{f, path + "." + f.TextName(), parents})
+		}
+		if !isLeafField(f) {
+			all = append(all, fieldsWithOptions(f.Message(), path+"."+f.TextName(), append(slices.Clip(parents), f))...)
+		}
+	}
+	return all
 }
 
 // in returns the message of r that has the field. The message is invalid if r lacks it.
@@ -63,6 +97,20 @@ func (f Field) in(r Object) protoreflect.Message {
 		m = m.Get(parent).Message()
 	}
 	return m
+}
+
+// SecretTarget returns the field that gets the value of the secret which f names.
+func (f Field) SecretTarget() Field {
+	name := secretFor(f)
+	return Field{f.ContainingMessage().Fields().ByTextName(name), strings.TrimSuffix(f.Path, f.TextName()) + name, f.parents}
+}
+
+// Text returns the value of a string field in r.
+func (f Field) Text(r Object) string { return f.in(r).Get(f.FieldDescriptor).String() }
+
+// SetText sets a string field. r must have the message that contains the field.
+func (f Field) SetText(r Object, text string) {
+	f.in(r).Set(f.FieldDescriptor, protoreflect.ValueOfString(text))
 }
 
 // IsSet reports whether the field is populated in r.

@@ -223,7 +223,4 @@ func sameKeys(a, b protoreflect.Message) bool {
 }
 
 // comparedCredentials lists the secret fields of create requests whose current values a State holds.
-var comparedCredentials = []protoreflect.FullName{
-	"argon.v1.SetSecretRequest.value", "argon.v1.SetRegistryRequest.password",
-	"argon.v1.CreateBackupTargetRequest.credentials",
-}
+var comparedCredentials = []protoreflect.FullName{"argon.v1.SetRegistryRequest.password"}

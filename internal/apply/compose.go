@@ -129,7 +129,8 @@ func (p *State) composeStateChanges(d *Document) (changes []Change) {
 		changes = append(changes, Change{Field: "state", From: "stopped", To: "running"})
 	}
 	for _, use := range p.resources[d.Object].(*argonv1.CreateAppRequest).GetSpec().GetTemplate().GetContainer().GetSecrets() {
-		if latest := p.secretVersions[use.GetName()]; use.GetVersion() < latest {
+		s, _ := p.resources[object(catalog.KindSecret, use.GetName())].(*argonv1.Secret)
+		if latest := s.GetStatus().GetVersion(); use.GetVersion() < latest {
 			changes = append(changes, Change{
 				Field: "version of secret " + use.GetName(), From: fmt.Sprint(use.GetVersion()), To: fmt.Sprint(latest),
 			})

@@ -87,8 +87,8 @@ func Encode(request proto.Message, d Directives) ([]byte, error) {
 		fields = append(fields, yaml.MapItem{Key: keyExternal, Value: true})
 	}
 	text, err := yaml.Marshal(fields)
-	if s, ok := request.(*argonv1.SetSecretRequest); ok && !d.External {
-		text = fmt.Appendf(text, "value: !!binary %q\n", base64.StdEncoding.EncodeToString(s.GetValue()))
+	if s, ok := request.(*argonv1.Secret); ok && !d.External {
+		text = fmt.Appendf(text, "value: !!binary %q\n", base64.StdEncoding.EncodeToString(s.GetSpec().GetValue()))
 	}
 	return append([]byte("---\n"), text...), err
 }

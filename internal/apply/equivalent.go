@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -46,6 +47,9 @@ func sameString(field protoreflect.Name, want, have string) bool {
 		return want == "user" && have == ""
 	case "system_uuid":
 		return strings.EqualFold(want, have)
+	case "recovery_key":
+		key, err := repo.ParseKey(want)
+		return err == nil && key.Encode() == have
 	case "mac":
 		a, errA := net.ParseMAC(want)
 		b, errB := net.ParseMAC(have)
@@ -117,7 +121,7 @@ func omitClusterFields(kind string, present map[string]any, m protoreflect.Messa
 		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))
 		computed := schema.IsComputed(f) || slices.Contains(kindNamed(kind).defaulted, prefix+name)
 		switch {
-		case slices.Contains(outputOnly, f.FullName()), computed && isZero(m, f):
+		case slices.Contains(outputOnly, f.FullName()), schema.IsCreateOnly(f), computed && isZero(m, f):
 			delete(present, name)
 		case isMessage(f):
 			fields, _ := inside.(map[string]any)

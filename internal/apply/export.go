@@ -242,7 +242,7 @@ func encodeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
 // cluster-wide resources are listed with the default project, which itself is listed once it has
 // settings. Secrets are omitted, because their documents lack the values that would recreate them.
 func (p *State) onlyOnRequest(e listEntry) bool {
-	req, ok := p.resources[object(e.kind.name(), e.name)].(*argonv1.CreateProjectRequest)
+	req, ok := p.resources[object(e.kind.name(), e.name)].(*argonv1.Project)
 	if ok && e.name == record.DefaultProject && proto.Size(req.GetSpec()) == 0 {
 		return true
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -23,8 +24,11 @@ func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 			fields = p.volumeCreationFields(d.Request.(*argonv1.CreateVolumeRequest))
 		case *argonv1.CreateMachineRequest:
 			fields = p.machineCreationFields(have, d.Request.(*argonv1.CreateMachineRequest))
-		case *argonv1.CreateBackupTargetRequest: // readBackupAccess leaves only the names of missing secrets.
-			if want := d.Request.(*argonv1.CreateBackupTargetRequest); want.GetCredentialsSecret()+want.GetRecoveryKeySecret() != "" {
+		case schema.Object:
+			for _, f := range d.setFields(schema.IsCreateOnly) {
+				fields.unknown = append(fields.unknown, f.JSONName())
+			}
+			if len(d.setFields(schema.NamesSecret)) > 0 { // readSecrets leaves only the names of missing secrets.
 				warnings = append(warnings, fmt.Sprintf("%s names a secret that does not exist, so the stored value is kept", d))
 			}
 		}

@@ -52,6 +52,11 @@ func (k kind) withAlias(alias string) kind {
 	return k
 }
 
+func (k kind) withoutRemoval() kind {
+	k.remove = nil
+	return k
+}
+
 // clusterWide reports whether resources of this kind belong to the cluster and not to a project.
 func (k kind) clusterWide() bool { return !catalog.OwnedByProjects(k.record) }
 
@@ -71,21 +76,9 @@ var referencedKinds = []kind{
 // kinds is in dependency order: a resource refers only to resources of earlier kinds.
 var kinds = []kind{
 	standardKind(catalog.KindNetwork),
-	{
-		record:     catalog.KindProject,
-		request:    &argonv1.CreateProjectRequest{},
-		changeable: []string{"spec"},
-		read:       (*State).readProjects,
-		write:      writeProject,
-	},
+	standardKind(catalog.KindProject),
 	standardKind(catalog.KindGroup),
-	{
-		record:     catalog.KindUser,
-		request:    &argonv1.CreateUserRequest{},
-		changeable: []string{"spec"},
-		read:       (*State).readUsers,
-		write:      writeUser,
-	},
+	standardKind(catalog.KindUser),
 	standardKind(catalog.KindDevicePool),
 	{
 		record:     catalog.KindSecret,
@@ -104,14 +97,7 @@ var kinds = []kind{
 		read:       (*State).readStores,
 		write:      writeStore,
 	},
-	{
-		record:     catalog.KindSecret,
-		request:    &argonv1.SetSecretRequest{},
-		changeable: []string{"value", "labels"},
-		read:       (*State).readSecrets,
-		write:      writeSecret,
-		remove:     removeSecret,
-	},
+	standardKind(catalog.KindSecret),
 	{
 		record:     catalog.KindVolume,
 		request:    &argonv1.CreateVolumeRequest{},
@@ -179,15 +165,7 @@ var kinds = []kind{
 	standardKind(catalog.KindFirewallRule).withAlias(kindFirewall),
 	standardKind(catalog.KindFloatingIP),
 	standardKind(catalog.KindNotifier),
-	{
-		record:     catalog.KindBackupTarget,
-		request:    &argonv1.CreateBackupTargetRequest{},
-		changeable: []string{"spec", "credentials"},
-		createOnly: []string{"credentials_secret", "recovery_key_secret", "existing"},
-		defaulted:  []string{"credentials", "spec.max_jobs", "spec.verify_schedule", "spec.prune_schedule"},
-		read:       (*State).readBackupTargets,
-		write:      writeBackupTarget,
-	},
+	standardKind(catalog.KindBackupTarget).withoutRemoval(), // A removal deletes the recovery key.
 	standardKind(catalog.KindBackupPolicy),
 }
 

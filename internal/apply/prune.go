@@ -123,7 +123,7 @@ func newPruner(state *State, desired []*Document, scope removalScope) pruner {
 	p := pruner{state: state, removalScope: scope, declared: map[resource.Object]bool{}, deleted: map[resource.Object]bool{}}
 	replaced := map[resource.Object]bool{} // Such a resource will use only what its document lists.
 	for _, d := range desired {
-		irreplaceable := d.Kind == catalog.KindSecret && d.present["value"] == nil
+		irreplaceable := d.Kind == catalog.KindSecret && d.secretValue() == nil
 		if scope.delete && !d.directives.External && !(irreplaceable && scope.keepData) {
 			p.deleted[d.Object] = true
 			continue

@@ -3,61 +3,62 @@ package apply
 import (
 	"context"
 	"fmt"
-	"maps"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 )
 
-// readSecrets adds the project's secrets without their values. It omits the passwords of registries
-// and the keys of Ceph stores.
-func (p *State) readSecrets(ctx context.Context, c Service) error {
-	st, err := c.Env.CurrentState(ctx)
-	if err != nil {
-		return err
-	}
-	for s := range st.Secrets.InProject() {
-		if meta := s.GetMeta(); s.GetRegistry() == nil && cephrecord.StoreWithKey(st, meta.GetName()) == nil {
-			p.secretVersions[meta.GetName()] = secret.Latest(s)
-			p.add(catalog.KindSecret, meta, &argonv1.SetSecretRequest{Name: meta.GetName(), Labels: maps.Clone(meta.GetLabels())})
-		}
-	}
-	return nil
-}
+// This file makes the secret fields of existing resources comparable with documents. Plans never print their values.
 
-// readSecretValues decrypts the existing secrets that the documents define, so that a plan can
-// compare them. Plans never print the values.
-func (p *State) readSecretValues(ctx context.Context, c Service, desired []*Document) error {
-	st, err := c.Env.CurrentState(ctx)
-	if err != nil {
-		return err
-	}
+// readSecrets decrypts the secret fields of the existing resources that the documents define. In those documents, it
+// replaces the names of secrets with their values.
+func (p *State) readSecrets(ctx context.Context, c Service, desired []*Document) error {
+	st := c.Env.CachedState(ctx)
 	for _, d := range desired {
-		have, ok := p.resources[d.Object].(*argonv1.SetSecretRequest)
+		have, ok := p.resources[d.Object].(schema.Object)
 		if !ok || d.directives.External {
 			continue
 		}
-		s := st.Secrets.Get(p.meta[d.Object].GetId())
-		// A document with a value can replace a secret that is unreadable.
-		if have.Value, err = c.Env.Secrets.Open(ctx, s, secret.Latest(s)); err != nil && d.present["value"] == nil {
-			return fmt.Errorf("read %s: %w", d, err)
+		c.Resources.Reveal(ctx, st, have)
+		want, project := d.Request.(schema.Object), have.GetMeta().GetProject()
+		for _, f := range schema.Fields(want, schema.NamesSecret) {
+			if !f.IsSet(want) || f.SecretTarget().IsSet(want) { // The write path refuses both together.
+				continue
+			}
+			value, err := c.plannedSecret(ctx, st, desired, project, f.Text(want))
+			if err != nil {
+				return fmt.Errorf("read %s: %w", d, err)
+			}
+			delete(d.siblingsOf(f), f.TextName())
+			if value != nil { // ignoredFields warns of a name that remains.
+				f.Clear(want)
+				f.SecretTarget().SetText(want, string(value))
+				d.siblingsOf(f)[f.SecretTarget().TextName()] = string(value)
+			}
 		}
 	}
 	return nil
 }
 
-func writeSecret(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) error {
-	as := s.desired.(*argonv1.SetSecretRequest)
-	res, err := mutate(ctx, c, c.Secrets.SetSecret, &argonv1.SetSecretRequest{
-		Name: s.Name, Value: as.GetValue(), AllowEmpty: true, Labels: as.GetLabels(), RemoveLabels: s.removeLabels, Revision: s.revision,
-	})
-	report.UpdatedApps = res.GetUpdatedApps()
-	return err
+// plannedSecret returns the value that a secret has once the documents are applied, or nil if there is no such secret.
+func (c Service) plannedSecret(
+	ctx context.Context, st *catalog.State, desired []*Document, project, name string,
+) ([]byte, error) {
+	for _, d := range desired {
+		if value := d.secretValue(); value != nil && d.Name == name && st.Project() == project {
+			return value, nil
+		}
+	}
+	if s := catalog.NamedIn(&st.Secrets, project, name); s != nil {
+		return c.Env.Secrets.Open(ctx, s, secret.Latest(s))
+	}
+	return nil, nil
 }
 
-func removeSecret(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: r.GetName(), Revision: r.GetRevision()})
-	return err
+// secretValue returns nil unless the document defines a secret with a value.
+func (d *Document) secretValue() []byte {
+	s, _ := d.Request.(*argonv1.Secret)
+	return s.GetSpec().GetValue()
 }

@@ -16,14 +16,11 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/access"
 	"github.com/argon-cluster/argon/internal/resource/apps"
-	"github.com/argon-cluster/argon/internal/resource/backups"
 	"github.com/argon-cluster/argon/internal/resource/images"
 	resourcekinds "github.com/argon-cluster/argon/internal/resource/kinds"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/reference"
-	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/shares"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/stores"
@@ -36,17 +33,14 @@ type CallFunc func(ctx context.Context, request proto.Message, run func(context.
 
 // Service implements the operations of ApplyService. It is safe for concurrent use.
 type Service struct {
-	Env           *resource.Env
-	Images        images.Service
-	Volumes       volumes.Service
-	Machines      machines.Service
-	Apps          apps.Service
-	Shares        shares.Service
-	Resources     standard.Service
-	Secrets       secrets.Service
-	Stores        stores.Service
-	Access        access.Service
-	BackupTargets backups.Targets
+	Env       *resource.Env
+	Images    images.Service
+	Volumes   volumes.Service
+	Machines  machines.Service
+	Apps      apps.Service
+	Shares    shares.Service
+	Resources standard.Service
+	Stores    stores.Service
 
 	call CallFunc
 }
@@ -54,18 +48,15 @@ type Service struct {
 // NewService returns a Service that makes every change through the "call" function.
 func NewService(env *resource.Env, freezer *volumes.Freezer, call CallFunc) Service {
 	return Service{
-		Env:           env,
-		Images:        images.Service{Env: env},
-		Volumes:       volumes.Service{Env: env, Freezer: freezer},
-		Machines:      machines.Service{Env: env, Freezer: freezer},
-		Apps:          apps.Service{Env: env},
-		Shares:        shares.Service{Env: env},
-		Resources:     standard.Service{Env: env, Kinds: resourcekinds.All()},
-		Secrets:       secrets.Service{Env: env},
-		Stores:        stores.Service{Env: env},
-		Access:        access.Service{Env: env},
-		BackupTargets: backups.Targets{Env: env},
-		call:          call,
+		Env:       env,
+		Images:    images.Service{Env: env},
+		Volumes:   volumes.Service{Env: env, Freezer: freezer},
+		Machines:  machines.Service{Env: env, Freezer: freezer},
+		Apps:      apps.Service{Env: env},
+		Shares:    shares.Service{Env: env},
+		Resources: standard.Service{Env: env, Kinds: resourcekinds.All()},
+		Stores:    stores.Service{Env: env},
+		call:      call,
 	}
 }
 
@@ -132,10 +123,7 @@ func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile, scope 
 		return nil, nil, err
 	}
 	now.readPasswords(ctx, c, desired)
-	if err := now.readSecretValues(ctx, c, desired); err != nil {
-		return desired, now, err
-	}
-	return desired, now, now.readBackupAccess(ctx, c, desired)
+	return desired, now, now.readSecrets(ctx, c, desired)
 }
 
 // PlanApply returns the steps and removals that would make the cluster match the files.

@@ -31,11 +31,12 @@ func standardKind(name string) kind {
 }
 
 func (k kind) readResources(p *State, ctx context.Context, c Service) error {
-	list, err := c.Resources.ListWithSecrets(ctx, k.record)
+	list, err := c.Resources.ListResources(ctx, &argonv1.ListResourcesRequest{Kind: k.record})
 	st := c.Env.CachedState(ctx)
-	for _, r := range list {
+	for _, wrapped := range list.GetResources() {
+		r := schema.Unwrap(wrapped)
 		switch meta := r.GetMeta(); {
-		case meta.GetDeleting():
+		case meta.GetDeleting(), meta.GetManagedBy() != "":
 		case !k.clusterWide() && !st.Owns(r): // The project may use a shared resource, but not define it.
 			p.refer(k.name(), meta, meta.GetName())
 		default:
@@ -56,7 +57,8 @@ func hasForeignUser(st *catalog.State, kind string, target *argonv1.Meta) bool {
 	return false
 }
 
-// nestFields converts the fields of a document to those of a resource like r. A secret may be at the top level too.
+// nestFields converts the fields of a document to those of a resource like r. Input-only fields may also be at the
+// top level.
 func nestFields(r schema.Object, fields map[string]any) (map[string]any, error) {
 	move := func(f protoreflect.FieldDescriptor, to map[string]any) {
 		for _, key := range []string{f.JSONName(), f.TextName()} {
@@ -75,7 +77,7 @@ func nestFields(r schema.Object, fields map[string]any) (map[string]any, error) 
 		fields[schema.SpecPath] = map[string]any{}
 	}
 	spec, _ := fields[schema.SpecPath].(map[string]any)
-	for _, f := range schema.Fields(r, schema.IsSecret) {
+	for _, f := range schema.Fields(r, schema.IsInputOnly) {
 		if f.Path == schema.SpecPath+"."+f.TextName() {
 			move(f, spec)
 		}
@@ -101,8 +103,8 @@ func encodeDocument(m proto.Message) yaml.MapSlice {
 			fields = append(fields, yaml.MapItem{Key: f.JSONName(), Value: encodeField(f, meta.Get(f))})
 		}
 	}
-	if spec := schema.Spec(r).ProtoReflect(); spec.IsValid() {
-		fields = append(fields, yaml.MapItem{Key: schema.SpecPath, Value: encodeMessage(spec)})
+	if spec := encodeMessage(schema.Spec(r).ProtoReflect()); len(spec) > 0 {
+		fields = append(fields, yaml.MapItem{Key: schema.SpecPath, Value: spec})
 	}
 	return fields
 }
@@ -128,15 +130,15 @@ func (s Step) mutation() standard.Mutation {
 	return &argonv1.UpdateResourceRequest{Resource: schema.Wrap(r), UpdateMask: mask}
 }
 
-func writeResource(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) (err error) {
-	var res interface{ GetWarnings() []string }
-	switch req := s.mutation().(type) {
-	case *argonv1.CreateResourceRequest:
-		res, err = mutate(ctx, c, c.Resources.CreateResource, req)
-	case *argonv1.UpdateResourceRequest:
-		res, err = mutate(ctx, c, c.Resources.UpdateResource, req)
+func writeResource(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) error {
+	req := s.mutation()
+	if creation, ok := req.(*argonv1.CreateResourceRequest); ok {
+		res, err := mutate(ctx, c, c.Resources.CreateResource, creation)
+		report.Warnings = res.GetWarnings()
+		return err
 	}
-	report.Warnings = append(report.Warnings, res.GetWarnings()...)
+	res, err := mutate(ctx, c, c.Resources.UpdateResource, req.(*argonv1.UpdateResourceRequest))
+	report.Warnings, report.UpdatedApps = res.GetWarnings(), res.GetUpdatedApps()
 	return err
 }
 
@@ -161,18 +163,27 @@ func (d *Document) Replacement(old schema.Object) (*argonv1.UpdateResourceReques
 	meta, was := r.GetMeta(), old.GetMeta()
 	meta.Id, meta.Name, meta.Revision = was.GetId(), was.GetName(), was.GetRevision()
 	for _, f := range schema.Fields(r, schema.IsSecret) {
-		if d.sets(f.Path) { // It may be empty.
+		if d.siblingsOf(f)[f.TextName()] != nil { // It may be empty.
 			mask.Paths = append(mask.Paths, f.Path)
 		}
 	}
 	return &argonv1.UpdateResourceRequest{Resource: schema.Wrap(r), UpdateMask: mask, NewName: d.Name}, nil
 }
 
-func (d *Document) sets(path string) bool {
-	var value any = d.present
-	for name := range strings.SplitSeq(path, ".") {
-		fields, _ := value.(map[string]any)
-		value = fields[name]
+// siblingsOf returns the part of d.present for the message that contains a field, or nil.
+func (d *Document) siblingsOf(f schema.Field) map[string]any {
+	fields, names := d.present, strings.Split(f.Path, ".")
+	for _, name := range names[:len(names)-1] {
+		fields, _ = fields[name].(map[string]any)
 	}
-	return value != nil
+	return fields
+}
+
+// setFields returns the matching fields that the document of a standard resource populates.
+func (d *Document) setFields(matches func(protoreflect.FieldDescriptor) bool) []schema.Field {
+	r, ok := d.Request.(schema.Object)
+	if !ok {
+		return nil
+	}
+	return slices.DeleteFunc(schema.Fields(r, matches), func(f schema.Field) bool { return !f.IsSet(r) })
 }

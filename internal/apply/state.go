@@ -45,8 +45,6 @@ type State struct {
 	exact map[resource.Object]bool
 	// running holds the workloads that cannot be removed without force.
 	running map[resource.Object]bool
-	// secretVersions holds the latest version of each secret, by name.
-	secretVersions map[string]uint32
 	// halted holds the apps that are stopped, and the jobs whose last run has failed.
 	halted map[resource.Object]bool
 	// usedElsewhere holds the resources that another project uses.
@@ -57,18 +55,17 @@ type State struct {
 
 func newState() *State {
 	return &State{
-		resources:      map[resource.Object]proto.Message{},
-		meta:           map[resource.Object]*argonv1.Meta{},
-		names:          map[resource.Object]string{},
-		exact:          map[resource.Object]bool{},
-		auxiliary:      map[string]bool{},
-		shareVolumes:   map[string]bool{},
-		volumes:        map[string]*argonv1.Volume{},
-		running:        map[resource.Object]bool{},
-		secretVersions: map[string]uint32{},
-		usedElsewhere:  map[resource.Object]bool{},
-		unread:         map[string]bool{},
-		halted:         map[resource.Object]bool{},
+		resources:     map[resource.Object]proto.Message{},
+		meta:          map[resource.Object]*argonv1.Meta{},
+		names:         map[resource.Object]string{},
+		exact:         map[resource.Object]bool{},
+		auxiliary:     map[string]bool{},
+		shareVolumes:  map[string]bool{},
+		volumes:       map[string]*argonv1.Volume{},
+		running:       map[resource.Object]bool{},
+		usedElsewhere: map[resource.Object]bool{},
+		unread:        map[string]bool{},
+		halted:        map[resource.Object]bool{},
 	}
 }
 

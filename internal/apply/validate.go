@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -18,7 +17,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/machines"
-	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
@@ -29,20 +27,12 @@ func (p *State) checkDocument(d *Document) error {
 	if d.directives.External && !exists {
 		return errors.New("declared as external, but does not exist")
 	}
-	if err := cmp.Or(p.checkComposeOwner(d), p.checkComposeStorage(d), p.checkRegistry(d), p.checkBackupTarget(d)); err != nil {
-		return err
+	for _, f := range d.setFields(schema.IsCreateOnly) {
+		if schema.IsSecret(f) { // It would stay in the file without any effect.
+			return fmt.Errorf("a document cannot contain a %s: set it after applying", f.JSONName())
+		}
 	}
-	s, ok := d.Request.(*argonv1.SetSecretRequest)
-	switch {
-	case !ok:
-	case s.GetRevision() != 0 || len(s.GetRemoveLabels()) > 0 || s.GetAllowEmpty():
-		return errors.New("a secret has only a name, a value and labels")
-	case !exists && d.present["value"] == nil:
-		return errors.New("value is required")
-	case len(s.GetValue()) > secrets.MaxSecret:
-		return fmt.Errorf("value is larger than %s", humanize.IBytes(secrets.MaxSecret))
-	}
-	return nil
+	return cmp.Or(p.checkComposeOwner(d), p.checkComposeStorage(d), p.checkRegistry(d))
 }
 
 // dryRun validates the steps against the state that the earlier steps would
@@ -51,10 +41,6 @@ func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, step
 	for i := 0; i < len(steps) && err == nil; i++ {
 		switch s := steps[i]; request := proto.Clone(s.desired).(type) {
 		case *argonv1.CreateVolumeRequest, *argonv1.CreateShareRequest, *argonv1.SetRegistryRequest:
-		case *argonv1.SetSecretRequest:
-			if len(s.changes) == 0 {
-				st = c.assume(st, &argonv1.Secret{Meta: st.NewMeta(s.Name), Values: []*argonv1.SecretValue{{Version: 1}}})
-			}
 		case *argonv1.CreateAppRequest:
 			if err := machines.CheckMounts(s.Object, request.GetSpec().GetVolumes()); err != nil {
 				return err

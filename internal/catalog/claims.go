@@ -125,11 +125,11 @@ func floatingIPClaims() claims[*catalogv1.FloatingIP] {
 // reserve the values when the record is created, and release them when it is deleted.
 func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
 	if below := t.claims.usedBelow; below != nil && v == deleting {
-		c.guards = append(c.guards, guard{key: uniquePrefix + below(r), noPrefix: true, refused: conflict})
+		c.guards = append(c.guards, noKeyUnder(uniquePrefix+below(r)))
 	}
 	if t.claims.contents != nil && v == deleting {
 		for _, prefix := range t.claims.contents(r) {
-			c.guards = append(c.guards, guard{key: prefix, noPrefix: true, refused: conflict})
+			c.guards = append(c.guards, noKeyUnder(prefix))
 		}
 	}
 	switch v {

@@ -78,24 +78,24 @@ var (
 		claiming(appClaims()).
 		in(func(st *State) *Records[*argonv1.App] { return &st.Apps }, appLinks).
 		private(privacy[*argonv1.App]{hidden: hidesApp, redact: redactApp, disable: disableApp})
-	secrets = named[*argonv1.Secret](KindSecret).
-		in(func(st *State) *Records[*argonv1.Secret] { return &st.Secrets }, secretLinks).
-		private(privacy[*argonv1.Secret]{redact: redactSecret})
+	secrets = named[*catalogv1.Secret](KindSecret).
+		in(func(st *State) *Records[*catalogv1.Secret] { return &st.Secrets }, secretLinks).
+		private(privacy[*catalogv1.Secret]{redact: redactSecret})
 	stores = named[*argonv1.Store](KindStore).
 		in(func(st *State) *Records[*argonv1.Store] { return &st.Stores }, storeLinks).
 		global(always, linkedIDs(func(st *State) *Records[*argonv1.Store] { return &st.Stores }, anyStore)).
 		asLeaf()
 
-	projects = named[*argonv1.Project](KindProject).
-			in(func(st *State) *Records[*argonv1.Project] { return &st.Projects }, nameLinks).
+	projects = named[*catalogv1.Project](KindProject).
+			in(func(st *State) *Records[*catalogv1.Project] { return &st.Projects }, nameLinks).
 			asLeaf().
 			claiming(projectClaims())
 	// Every server authenticates its own callers, and so receives all users, groups and credentials.
-	users = named[*argonv1.User](KindUser).
-		in(func(st *State) *Records[*argonv1.User] { return &st.Users }, nameLinks).
+	users = named[*catalogv1.User](KindUser).
+		in(func(st *State) *Records[*catalogv1.User] { return &st.Users }, nameLinks).
 		asLeaf().
-		global(always, allIDs(func(st *State) *Records[*argonv1.User] { return &st.Users })).
-		private(privacy[*argonv1.User]{hidden: always[*argonv1.User], redact: redactUser})
+		global(always, allIDs(func(st *State) *Records[*catalogv1.User] { return &st.Users })).
+		private(privacy[*catalogv1.User]{hidden: always[*catalogv1.User], redact: redactUser})
 	groups = named[*catalogv1.Group](KindGroup).
 		in(func(st *State) *Records[*catalogv1.Group] { return &st.Groups }, nameLinks).
 		asLeaf().
@@ -114,10 +114,10 @@ var (
 	devicePools = named[*catalogv1.DevicePool](KindDevicePool).
 			in(func(st *State) *Records[*catalogv1.DevicePool] { return &st.DevicePools }, nameLinks).
 			asLeaf()
-	backupTargets = named[*argonv1.BackupTarget](KindBackupTarget).
-			in(func(st *State) *Records[*argonv1.BackupTarget] { return &st.BackupTargets }, nameLinks).
+	backupTargets = named[*catalogv1.BackupTarget](KindBackupTarget).
+			in(func(st *State) *Records[*catalogv1.BackupTarget] { return &st.BackupTargets }, nameLinks).
 			asLeaf().
-			private(privacy[*argonv1.BackupTarget]{redact: redactBackupTarget})
+			private(privacy[*catalogv1.BackupTarget]{redact: redactBackupTarget})
 
 	backupPolicies = named[*catalogv1.BackupPolicy](KindBackupPolicy).
 			in(func(st *State) *Records[*catalogv1.BackupPolicy] { return &st.BackupPolicies }, nameLinks).

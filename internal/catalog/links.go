@@ -231,7 +231,7 @@ func nameLink(meta *argonv1.Meta) string { return toName(meta.GetProject(), meta
 // cluster-wide kind is indexed cluster-wide even if it refers to a project, as a task does.
 func nameLinks[T record.Named](r T) []string { return []string{toName("", r.GetMeta().GetName())} }
 
-func secretLinks(s *argonv1.Secret) []string { return []string{nameLink(s.GetMeta())} }
+func secretLinks(s *catalogv1.Secret) []string { return []string{nameLink(s.GetMeta())} }
 
 // usedLinks returns one index key for each distinct secret and share that a workload uses.
 func usedLinks(project string, s *argonv1.MachineSpec) (links []string) {

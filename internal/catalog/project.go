@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -49,10 +50,10 @@ func (st *State) NewMeta(name string) *argonv1.Meta {
 
 // ProjectByKey returns a project, or nil if it does not exist. The default project always exists.
 // It has no stored record, and so no revision, until its settings are changed.
-func (st *State) ProjectByKey(key string) *argonv1.Project {
+func (st *State) ProjectByKey(key string) *catalogv1.Project {
 	p := Named(&st.Projects, record.ProjectName(key))
 	if p == nil && key == "" {
-		return &argonv1.Project{Meta: &argonv1.Meta{Id: record.DefaultProject, Name: record.DefaultProject}, Spec: &argonv1.ProjectSpec{}}
+		return &catalogv1.Project{Meta: &argonv1.Meta{Id: record.DefaultProject, Name: record.DefaultProject}, Spec: &argonv1.ProjectSpec{}}
 	}
 	return p
 }
@@ -134,11 +135,44 @@ func projectGuards(project string) []guard {
 }
 
 // projectClaims prevents the removal of a project in which a record was created concurrently.
-func projectClaims() claims[*argonv1.Project] {
-	return claims[*argonv1.Project]{contents: func(p *argonv1.Project) (prefixes []string) {
+func projectClaims() claims[*catalogv1.Project] {
+	return claims[*catalogv1.Project]{contents: func(p *catalogv1.Project) (prefixes []string) {
 		for _, kind := range projectKinds {
 			prefixes = append(prefixes, namesPrefix+kind+"/"+p.GetMeta().GetName()+"/")
 		}
 		return prefixes
 	}}
+}
+
+// relaxProjectGuards lets a transaction create or delete a project together with records in it. etcd evaluates the
+// guards before any of the writes.
+func (x *Txn) relaxProjectGuards() {
+	for i := range x.changes {
+		project := &x.changes[i]
+		p, ok := project.record.(*catalogv1.Project)
+		if !ok {
+			continue
+		}
+		needsProject := func(g guard) bool { return g.present && g.key == nameKey(KindProject, p.GetMeta().GetName()) }
+		for j, other := range x.changes {
+			switch {
+			case project.verb == creating:
+				x.changes[j].guards = slices.DeleteFunc(other.guards, needsProject)
+			case project.verb == deleting && other.verb == deleting:
+				for _, op := range other.ops {
+					project.tolerate(string(op.KeyBytes()))
+				}
+			}
+		}
+	}
+}
+
+// tolerate cuts a key out of the ranges that must be empty.
+func (c *change) tolerate(key string) {
+	for i, g := range c.guards {
+		if g.key < key && key < g.emptyTo {
+			c.guards[i].emptyTo, g.key = key, key+"\x00"
+			c.guards = append(c.guards, g)
+		}
+	}
 }

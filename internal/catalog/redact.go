@@ -108,7 +108,7 @@ func redactImage(r *argonv1.Image) {
 	}
 }
 
-func redactSecret(r *argonv1.Secret) {
+func redactSecret(r *catalogv1.Secret) {
 	for _, v := range r.GetValues() {
 		v.Ciphertext = nil
 	}
@@ -154,7 +154,7 @@ func disableImage(r *argonv1.Image) {
 	}
 }
 
-func redactUser(r *argonv1.User) { r.PasswordHash = "" }
+func redactUser(r *catalogv1.User) { r.PasswordHash = "" }
 
 func redactNotifier(r *catalogv1.Notifier) {
 	if r.Spec != nil {
@@ -162,7 +162,7 @@ func redactNotifier(r *catalogv1.Notifier) {
 	}
 }
 
-func redactBackupTarget(r *argonv1.BackupTarget) {
+func redactBackupTarget(r *catalogv1.BackupTarget) {
 	if r.GetSpec() != nil {
 		r.Spec.Url, r.Spec.Endpoint = "", ""
 	}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -27,7 +28,7 @@ func TestPartHidesPrivateFields(t *testing.T) {
 		}
 	}
 	base := NewState()
-	base.Secrets.Put("s", &argonv1.Secret{Meta: meta("s"), Values: []*argonv1.SecretValue{{Ciphertext: []byte(private)}}})
+	base.Secrets.Put("s", &catalogv1.Secret{Meta: meta("s"), Values: []*argonv1.SecretValue{{Ciphertext: []byte(private)}}})
 	base.Checkpoints.Put("c", &argonv1.Checkpoint{Meta: meta("c"), MachineId: "m", ServerId: "other", Machine: &argonv1.Machine{Spec: spec()}})
 	base.Apps.Put("p", &argonv1.App{Meta: meta("p"), Spec: &argonv1.AppSpec{Template: spec()}})
 	base.Images.Put("i", &argonv1.Image{Meta: meta("i"), Source: private, Copies: []*argonv1.ImageCopy{{ServerId: "me"}}})

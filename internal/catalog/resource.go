@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -157,7 +158,8 @@ func (x *Txn) AllowRebinding() *Txn {
 // checkSpec fails the transaction if writing r might change a spec that only the write path may change.
 func (x *Txn) checkSpec(r Record) *Txn {
 	k := kindOfRecord(r)
-	if k == nil || schema.Kind(k.name()) == nil {
+	s, isSecret := r.(*catalogv1.Secret)
+	if k == nil || schema.Kind(k.name()) == nil || isSecret && s.GetSpec() == nil { // A sealed secret has no spec.
 		return x
 	}
 	err := errSpecChanged(k.name())

@@ -3,6 +3,7 @@ package catalog
 import (
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -10,7 +11,7 @@ import (
 // A server receives a secret only while it runs an instance that uses the secret.
 func TestSecretScope(t *testing.T) {
 	st := NewState()
-	st.Secrets.Put("S", &argonv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "db"}})
+	st.Secrets.Put("S", &catalogv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "db"}})
 	m := &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "app-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: "G"}, Assignment: &argonv1.Assignment{ServerId: "A"},
 		Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Secrets: []*argonv1.SecretRef{{Name: "db"}, {Name: "db", Variable: "X"}}}},

@@ -63,7 +63,7 @@ type Store struct {
 	Networks    Table[*catalogv1.Network]
 	Firewall    Table[*catalogv1.FirewallRule]
 	Apps        Table[*argonv1.App]
-	Secrets     Table[*argonv1.Secret]
+	Secrets     Table[*catalogv1.Secret]
 	Stores      Table[*argonv1.Store]
 	Credentials Table[*argonv1.Credential]
 	Tasks       Table[*argonv1.Task]
@@ -177,7 +177,7 @@ func newStore(e etcd) *Store {
 		FloatingIPs: &table[*catalogv1.FloatingIP]{e, floatingIPs},
 		Firewall:    &table[*catalogv1.FirewallRule]{e, firewall},
 		Apps:        &table[*argonv1.App]{e, apps},
-		Secrets:     &table[*argonv1.Secret]{e, secrets},
+		Secrets:     &table[*catalogv1.Secret]{e, secrets},
 		Stores:      &table[*argonv1.Store]{e, stores},
 		Checkpoints: &table[*argonv1.Checkpoint]{e, checkpoints},
 		Clients:     &table[*argonv1.ClientCertificate]{e, clients},

@@ -172,6 +172,7 @@ func (x *Txn) Serialize(revision int64) *Txn {
 // DryRun drops the writes that have been added, and keeps their conditions. Commit then changes nothing, but fails
 // exactly if the real commit would.
 func (x *Txn) DryRun() {
+	x.relaxProjectGuards()
 	growing := grows(x.changes, contentChangesOf(x.changes))
 	for i, c := range x.changes {
 		x.changes[i] = change{what: c.what, key: c.key, guards: c.guards, grows: growing}
@@ -194,6 +195,7 @@ func (x *Txn) CommitRevision(ctx context.Context) (int64, error) {
 	if x.err != nil || len(x.changes) == 0 {
 		return 0, x.err
 	}
+	x.relaxProjectGuards()
 	return commit(ctx, x.store.etcd, x.changes)
 }
 
@@ -250,8 +252,8 @@ type guard struct {
 	// present requires only that the key exists, regardless of its revision and its possibly large
 	// value.
 	present bool
-	// noPrefix treats the guard's key as a prefix, and requires that no key exists under it.
-	noPrefix bool
+	// emptyTo, if set, requires that no key exists from the guard's key up to this one, exclusively.
+	emptyTo string
 	// refused returns the error to report if this precondition fails. Its argument is the key's
 	// actual value, or nil if the key does not exist.
 	refused func(found *mvccpb.KeyValue) error
@@ -259,8 +261,8 @@ type guard struct {
 
 func (g guard) compare() clientv3.Cmp {
 	switch {
-	case g.noPrefix:
-		return clientv3.Compare(clientv3.CreateRevision(g.key), "=", 0).WithPrefix()
+	case g.emptyTo != "":
+		return clientv3.Compare(clientv3.CreateRevision(g.key), "=", 0).WithRange(g.emptyTo)
 	case g.present:
 		return clientv3.Compare(clientv3.ModRevision(g.key), ">", 0)
 	case g.orEarlier:
@@ -274,8 +276,8 @@ func (g guard) compare() clientv3.Cmp {
 // read returns the operation that fetches the key to diagnose a failed comparison.
 func (g guard) read() clientv3.Op {
 	switch {
-	case g.noPrefix:
-		return clientv3.OpGet(g.key, clientv3.WithPrefix(), clientv3.WithLimit(1), clientv3.WithKeysOnly())
+	case g.emptyTo != "":
+		return clientv3.OpGet(g.key, clientv3.WithRange(g.emptyTo), clientv3.WithLimit(1), clientv3.WithKeysOnly())
 	case g.present:
 		return clientv3.OpGet(g.key, clientv3.WithKeysOnly())
 	}
@@ -294,6 +296,11 @@ func (g guard) holds(found *mvccpb.KeyValue) bool {
 		return found != nil && string(found.Value) == g.value
 	}
 	return found.GetModRevision() == g.revision
+}
+
+// noKeyUnder requires that no key has a prefix.
+func noKeyUnder(prefix string) guard {
+	return guard{key: prefix, emptyTo: clientv3.GetPrefixRangeEnd(prefix), refused: conflict}
 }
 
 func taken(*mvccpb.KeyValue) error { return ErrExists }

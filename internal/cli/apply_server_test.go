@@ -134,7 +134,7 @@ func (s *apiServer) addFixtures() {
 	}
 	s.must(store.Txn().CreateUnchecked(&catalogv1.DevicePool{Meta: meta("sample"), Spec: &argonv1.DevicePoolSpec{PciIds: []string{"10de:2204"}}}).Commit(ctx))
 	for _, name := range []string{"key", "cert"} {
-		s.must(store.Secrets.Create(ctx, &argonv1.Secret{Meta: meta(name), Values: []*argonv1.SecretValue{{Version: 7}}}))
+		s.must(store.Secrets.Create(ctx, &catalogv1.Secret{Meta: meta(name), Values: []*argonv1.SecretValue{{Version: 7}}}))
 	}
 }
 

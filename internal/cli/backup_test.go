@@ -102,7 +102,7 @@ func TestApplyBackupTarget(t *testing.T) {
 	named := target("credentialsSecret: login, recoveryKeySecret: recovery")
 	a.expect(target(""), "diff -f -", 2, "recoveryKeySecret is required")
 	a.must(a.applyTwice(secrets("a:hunter1", sampleKey) + named))
-	a.expect(secrets("a:hunter2", sampleKey)+named, applyStdin, 0, "change credentials (redacted) → (redacted)")
+	a.expect(secrets("a:hunter2", sampleKey)+named, applyStdin, 0, "change spec.credentials (redacted) → (redacted)")
 	a.expect(named, applyStdin, 0, "nothing to change")
 	a.expect(target(`credentials: "a:hunter2", recoveryKey: `+sampleKey), applyStdin, 0, "nothing to change")
 	a.expect(secrets("a:hunter2", repo.NewKey().Encode())+named, applyStdin, 1, "cannot be changed")

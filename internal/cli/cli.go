@@ -16,6 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/access"
 	"github.com/argon-cluster/argon/internal/cli/app"
@@ -110,7 +111,7 @@ several), or to a remote cluster after "argon login".`,
 		"connect over HTTPS to `HOST[:PORT]`, or to the first server in a comma-separated list that responds (default $ARGON_SERVER, or the list saved in --certs)")
 	flags.StringVar(&sess.Project, "project", "",
 		"act in the project `NAME` (default $ARGON_PROJECT, the project saved with the login, or \"default\")")
-	completion.Flag(sess, root, "project", completion.ProjectNames)
+	completion.Flag(sess, root, "project", completion.Names[*argonv1.Project])
 	flags.StringVar(&sess.Certs, "certs", "",
 		"`DIR` that holds the login or client certificate, and the server list for remote access (default $ARGON_CERTS or ~/.config/argon)")
 	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess),

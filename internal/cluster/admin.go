@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -41,7 +42,7 @@ func (a Admin) DeleteToken(ctx context.Context, id string) error {
 
 // IssueClient issues a client certificate.
 func (a Admin) IssueClient(
-	ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *argonv1.User, ttl time.Duration, by string,
+	ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *catalogv1.User, ttl time.Duration, by string,
 ) (string, error) {
 	return a.member.Issuer.IssueClient(ctx, req, owner, ttl, by)
 }

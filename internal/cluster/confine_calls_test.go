@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -161,7 +162,7 @@ func TestCompromisedServer(t *testing.T) {
 			return stored
 		}
 		mine, theirs := create("mine", me), create("theirs", a.member.ID())
-		mustSucceed(t, voter.Secrets.Create(ctx, &argonv1.Secret{Meta: &argonv1.Meta{Name: "s"}, Values: []*argonv1.SecretValue{{Ciphertext: []byte(private)}}}))
+		mustSucceed(t, voter.Secrets.Create(ctx, &catalogv1.Secret{Meta: &argonv1.Meta{Name: "s"}, Values: []*argonv1.SecretValue{{Ciphertext: []byte(private)}}}))
 		if m, err := store.WithCloudInit(ctx, mine); err != nil || string(m.GetSpec().GetCloudInit().GetUserData()) != private+"mine" {
 			t.Errorf("its own machine is %v, %v", m, err)
 		}

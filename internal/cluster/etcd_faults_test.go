@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
@@ -35,7 +36,7 @@ func TestWriteSurvivesLostProposal(t *testing.T) {
 	defer writers.Wait()
 	stores := map[string]*catalog.Store{"local": follower.Local, "remote": catalog.NewStore(remote)}
 	create := func(store *catalog.Store, name string) error {
-		return store.Txn().Create(&argonv1.Project{Meta: &argonv1.Meta{Name: name}}).Commit(t.Context())
+		return store.Txn().Create(&catalogv1.Project{Meta: &argonv1.Meta{Name: name}}).Commit(t.Context())
 	}
 	var written atomic.Int32
 	for round, lost := 0, false; !lost; round++ { // A writer that starts late misses the pause.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -62,7 +63,7 @@ func TestRollbackIsValidatedAndAdmitted(t *testing.T) {
 			app := webApp()
 			app.Spec = specWith(t, tt.previous)
 			r := newAppCluster(t, app, "a", "b")
-			r.Projects.Put("lab", &argonv1.Project{Meta: meta("lab")})
+			r.Projects.Put("lab", &catalogv1.Project{Meta: meta("lab")})
 			app.Meta.Project, r.Images.Get("i").Meta.Project, r.Networks.Get("default").Meta.Project = "lab", "lab", "lab"
 			r.Networks.Put("lan", overlay("lan"))
 			r.machine("m", "a", run, running).Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080}}
@@ -88,7 +89,7 @@ func TestRollbackRestoresSecretVersion(t *testing.T) {
 		app.Spec.Template.Container.Secrets = []*argonv1.SecretRef{{Name: "key", Version: previous}}
 		r := newAppCluster(t, updated(app, "bad"), "a")
 		values := []*argonv1.SecretValue{{Version: 2}, {Version: 3}}
-		r.Secrets.Put("key", &argonv1.Secret{Meta: meta("key"), Values: values})
+		r.Secrets.Put("key", &catalogv1.Secret{Meta: meta("key"), Values: values})
 		r.bad = "bad"
 		r.settle()
 		r.expectRunning("bad", 0)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -39,7 +40,7 @@ func TestUpdateOrder(t *testing.T) {
 			app.Spec.Instances, app.Spec.UpdateOrder, app.Spec.Singleton, app.Spec.Template.MemoryBytes = 1, tt.order, tt.singleton, cmp.Or(tt.memory, gib)
 			r := newAppCluster(t, app, "a")
 			if tt.quota > 0 {
-				r.Projects.Put("default", &argonv1.Project{Meta: meta("default"), Spec: &argonv1.ProjectSpec{Quota: &argonv1.Quota{MemoryBytes: &tt.quota}}})
+				r.Projects.Put("default", &catalogv1.Project{Meta: meta("default"), Spec: &argonv1.ProjectSpec{Quota: &argonv1.Quota{MemoryBytes: &tt.quota}}})
 			}
 			r.settle()
 			r.minHealthy = 1

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
@@ -31,7 +32,7 @@ func TestWithdrawnGrantStartsNothing(t *testing.T) {
 				app.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 			}
 			r, project := newAppCluster(t, app, "a"), &argonv1.ProjectSpec{HostAccess: grants}
-			r.Projects.Put("default", &argonv1.Project{Meta: meta("default"), Spec: project})
+			r.Projects.Put("default", &catalogv1.Project{Meta: meta("default"), Spec: project})
 			r.settle()
 			project.HostAccess, r.maxHealthy = nil, 0
 			r.set(tt.change)
@@ -52,7 +53,7 @@ func TestChangedProjectReplansItsApps(t *testing.T) {
 	app := webApp()
 	app.RequiredGrants = []argonv1.HostAccess{argonv1.HostAccess_HOST_ACCESS_CAPABILITIES}
 	r, project := newAppCluster(t, app, "a"), &argonv1.ProjectSpec{HostAccess: app.GetRequiredGrants()}
-	r.Projects.Put("default", &argonv1.Project{Meta: meta("default"), Spec: project})
+	r.Projects.Put("default", &catalogv1.Project{Meta: meta("default"), Spec: project})
 	r.settle()
 	r.unhealthy = "new"
 	r.Apps.Put("g", updated(r.Apps.Get("g"), "new"))
@@ -61,7 +62,7 @@ func TestChangedProjectReplansItsApps(t *testing.T) {
 	p := NewPlanner()
 	p.Plan(r.State, catalog.Changes{All: true}, r.now, r.seen)
 	r.State = r.Clone()
-	r.Projects.Put("default", &argonv1.Project{Meta: meta("default"), Spec: &argonv1.ProjectSpec{}})
+	r.Projects.Put("default", &catalogv1.Project{Meta: meta("default"), Spec: &argonv1.ProjectSpec{}})
 	changed := map[catalog.Ref]struct{}{{Kind: catalog.KindProject, ID: "default"}: {}}
 	got := reasons(p.Plan(r.State, catalog.Changes{Refs: changed}, r.now, r.seen))
 	if !slices.Contains(got, "app-incomplete") {
@@ -73,7 +74,7 @@ func TestEverywhereAppStaysWithinQuota(t *testing.T) {
 	app, quota := webApp(), &argonv1.Quota{Cpus: new(uint64(2))}
 	app.Spec = specWith(t, "everywhere: true")
 	r := newAppCluster(t, app, "a", "b", "c")
-	r.Projects.Put("default", &argonv1.Project{Meta: meta("default"), Spec: &argonv1.ProjectSpec{Quota: quota}})
+	r.Projects.Put("default", &catalogv1.Project{Meta: meta("default"), Spec: &argonv1.ProjectSpec{Quota: quota}})
 	r.settle()
 	r.expect("web-1@a", "web-2@b")
 	if problem := r.Apps.Get("g").GetProblem(); !strings.Contains(problem, "vCPU quota") {

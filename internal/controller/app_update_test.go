@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
@@ -152,7 +153,7 @@ func TestAppVolumesGrow(t *testing.T) {
 
 func TestRollbackRespectsQuota(t *testing.T) {
 	r := newAppCluster(t, webApp(), "a", "b", "c")
-	r.Projects.Put("p", &argonv1.Project{
+	r.Projects.Put("p", &catalogv1.Project{
 		Meta: &argonv1.Meta{Id: "p", Name: "default"},
 		Spec: &argonv1.ProjectSpec{Quota: &argonv1.Quota{MemoryBytes: proto.Uint64(256 << 20)}},
 	})

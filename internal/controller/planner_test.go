@@ -404,9 +404,9 @@ func refOf(r proto.Message) catalog.Ref {
 		return catalog.Ref{Kind: catalog.KindApp, ID: id}
 	case *argonv1.Server:
 		return catalog.Ref{Kind: catalog.KindServer, ID: id}
-	case *argonv1.Project:
+	case *catalogv1.Project:
 		return catalog.Ref{Kind: catalog.KindProject, ID: id}
-	case *argonv1.Secret:
+	case *catalogv1.Secret:
 		return catalog.Ref{Kind: catalog.KindSecret, ID: id}
 	case *catalogv1.FirewallRule:
 		return catalog.Ref{Kind: catalog.KindFirewallRule, ID: id}

@@ -9,6 +9,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -49,7 +50,7 @@ func recordGrants(st *catalog.State, r catalog.Record, admin bool) {
 func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 	next, writes := txn.Preview(st)
 	writes = slices.DeleteFunc(writes, func(w catalog.Write) bool {
-		return !catalog.OwnedByProjects(w.Kind) || !w.Deleted && proto.Equal(w.Old, w.New)
+		return !catalog.OwnedByProjects(w.Kind) || !w.Deleted && proto.Equal(w.Old, w.New) || withProject(st, next, w)
 	})
 	if len(writes) == 0 {
 		return nil
@@ -102,8 +103,14 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 	return nil
 }
 
+// withProject reports whether a record is created or deleted together with its project.
+func withProject(st, next *catalog.State, w catalog.Write) bool {
+	key := w.New.(record.Named).GetMeta().GetProject()
+	return (st.ProjectByKey(key) == nil) != (next.ProjectByKey(key) == nil)
+}
+
 // isStored reports whether a project has a record. The default project has none until it is changed.
-func isStored(project *argonv1.Project) bool { return project.GetMeta().GetRevision() != 0 }
+func isStored(project *catalogv1.Project) bool { return project.GetMeta().GetRevision() != 0 }
 
 // AdmitAutomatic checks a transaction in which the controller changes the spec of app. No cluster admin
 // has approved the change, so the app may keep its current privileges but gains only what a project
@@ -136,7 +143,7 @@ func containsAll[M proto.Message](list, wanted []M) bool {
 	return true
 }
 
-func quotaError(project *argonv1.Project, err error) error {
+func quotaError(project *catalogv1.Project, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -212,7 +219,7 @@ func MachineWithUUID(st *catalog.State, uuid, exceptID string) *argonv1.Machine 
 	return nil
 }
 
-func errNotGranted(is Object, need tenancy.Need, project *argonv1.Project) error {
+func errNotGranted(is Object, need tenancy.Need, project *catalogv1.Project) error {
 	name := project.GetMeta().GetName()
 	return Errorf(ReasonNotAllowed, "%s needs %s, which is not allowed in project %s", is, need.What, name).
 		Suggest(RemedyWith(ActionAllowHostAccess, catalog.KindProject, name, record.FormatEnum(need.Feature)))
@@ -220,7 +227,7 @@ func errNotGranted(is Object, need tenancy.Need, project *argonv1.Project) error
 
 // admitDevices rejects new devices from pools that do not exist or are not granted to the project.
 // A machine keeps the devices that a cluster admin gave it.
-func admitDevices(st *catalog.State, txn *catalog.Txn, project *argonv1.Project, w catalog.Write, admin bool) error {
+func admitDevices(st *catalog.State, txn *catalog.Txn, project *catalogv1.Project, w catalog.Write, admin bool) error {
 	had := slices.Clone(tenancy.SpecOf(w.Old).GetDevicePools())
 	for _, name := range tenancy.SpecOf(w.New).GetDevicePools() {
 		if i := slices.Index(had, name); i >= 0 {
@@ -242,7 +249,7 @@ func admitDevices(st *catalog.State, txn *catalog.Txn, project *argonv1.Project,
 
 // checkHostAccess rejects new uses of host features that the project lacks. A workload keeps the
 // features that a cluster admin gave it.
-func checkHostAccess(st *catalog.State, project *argonv1.Project, w catalog.Write) error {
+func checkHostAccess(st *catalog.State, project *catalogv1.Project, w catalog.Write) error {
 	is := Object{w.Kind, w.New.(record.Named).GetMeta().GetName()}
 	if what := cmp.Or(tenancy.Reserved(st, w.Old), tenancy.Reserved(st, w.New)); what != "" {
 		return Errorf(ReasonNotAllowed, "%s: only a cluster admin may manage %s", is, what)
@@ -252,7 +259,7 @@ func checkHostAccess(st *catalog.State, project *argonv1.Project, w catalog.Writ
 
 // checkGrants rejects a write that adds the use of a host feature for which the project has no grant, or that starts
 // a machine whose grant has been withdrawn.
-func checkGrants(st *catalog.State, project *argonv1.Project, is Object, w catalog.Write) error {
+func checkGrants(st *catalog.State, project *catalogv1.Project, is Object, w catalog.Write) error {
 	had := tenancy.NeedsOf(st, w.Old)
 	var required []argonv1.HostAccess
 	if m, ok := w.New.(*argonv1.Machine); ok && record.ToRun(m) && !record.ToRun(w.Old.(*argonv1.Machine)) {

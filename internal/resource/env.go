@@ -8,9 +8,11 @@ import (
 	"os"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/credential"
+	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/history"
@@ -64,6 +66,7 @@ type Env struct {
 	Guests    Guests
 	Instances Instances
 	Peers     Peers
+	Hasher    authn.Hasher
 	// RunID identifies this run of the daemon. The server's lease carries the same ID.
 	RunID string
 	// HasKeys reports whether an app has stored any keys or queues in the cluster services.
@@ -125,7 +128,7 @@ type Members interface {
 	KeyPin() string
 	ListTokens(ctx context.Context) ([]*argonv1.Token, error)
 	DeleteToken(ctx context.Context, id string) error
-	IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *argonv1.User, ttl time.Duration, by string) (certificatePEM string, err error)
+	IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *catalogv1.User, ttl time.Duration, by string) (certificatePEM string, err error)
 	// Backup streams a backup of the catalog, together with the cluster's keys.
 	Backup(ctx context.Context, without bool, send func([]byte) error) error
 	// LeaderID returns the ID of the server that runs the controller, or "" if it is unknown.

@@ -177,3 +177,11 @@ func PrefixError(what string, err error) error {
 	}
 	return fmt.Errorf("%s: %w", what, err)
 }
+
+// ReasonOf returns the reason with which the API reports an error.
+func ReasonOf(ctx context.Context, err error) argonv1.ErrorReason {
+	if known, ok := errors.AsType[*Error](err); ok {
+		return known.Detail.GetReason()
+	}
+	return Classify(ctx, err)
+}

@@ -3,6 +3,7 @@ package resource
 import (
 	"context"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -33,7 +34,7 @@ func ProjectFrom(ctx context.Context) string {
 }
 
 // UserOf returns the user to whom the caller's certificate or token belongs, or nil.
-func UserOf(st *catalog.State, c Caller) *argonv1.User {
+func UserOf(st *catalog.State, c Caller) *catalogv1.User {
 	switch c.Kind {
 	case Client:
 		return st.Users.Get(st.Clients.Get(c.Serial).GetUserId())
@@ -68,15 +69,4 @@ func Describe(st *catalog.State, kind string, r record.Named) string {
 		return "another project"
 	}
 	return kind + " " + r.GetMeta().GetName()
-}
-
-// ByNameOrID looks up a record of the selected project by its ID or its name.
-func ByNameOrID[R interface {
-	comparable
-	record.Named
-}](st *catalog.State, records *catalog.Records[R], key string) (R, bool) {
-	if r := records.Get(key); st.Owns(r) {
-		return r, true
-	}
-	return ByName(records, key)
 }

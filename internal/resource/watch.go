@@ -89,8 +89,8 @@ func (env *Env) awaitChange(ctx context.Context, changed <-chan struct{}) error 
 // NextScan returns the earliest time at which a watch may repeat a scan of the catalog that ran from start to end.
 func NextScan(start, end time.Time) time.Time {
 	const idleRatio = 50
-	return end.Add(min(idleRatio*end.Sub(start), MaxScanInterval))
+	return end.Add(min(idleRatio*end.Sub(start), maxScanInterval))
 }
 
-// MaxScanInterval bounds the age of a figure that only a scan refreshes.
-const MaxScanInterval = 10 * time.Second
+// maxScanInterval bounds the age of a figure that only a scan refreshes.
+const maxScanInterval = 10 * time.Second

@@ -38,7 +38,6 @@ type API struct {
 	log   *slog.Logger
 
 	freezer *volumes.Freezer
-	hasher  *authn.Hasher
 	compose compose.Uploads
 	// limiter limits logins, and the audit entries of each caller.
 	limiter authn.Limiter
@@ -61,7 +60,7 @@ type API struct {
 // New returns the API of a server.
 func New(local Local, log *slog.Logger) *API {
 	return &API{
-		local: local, log: log, freezer: volumes.NewFreezer(), hasher: authn.NewHasher(), compose: compose.NewUploads(),
+		local: local, log: log, freezer: volumes.NewFreezer(), compose: compose.NewUploads(),
 		recorder: tasks.NewRecorder(permissionOf),
 	}
 }

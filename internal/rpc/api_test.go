@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/api/errcode"
@@ -297,7 +298,7 @@ func (fakeMembers) KeyPin() string { return "cGlu" }
 func (fakeMembers) ListTokens(context.Context) ([]*argonv1.Token, error) { return nil, nil }
 func (fakeMembers) DeleteToken(context.Context, string) error            { return catalog.ErrNotFound }
 
-func (fakeMembers) IssueClient(context.Context, *argonv1.IssueClientCertificateRequest, *argonv1.User, time.Duration, string) (string, error) {
+func (fakeMembers) IssueClient(context.Context, *argonv1.IssueClientCertificateRequest, *catalogv1.User, time.Duration, string) (string, error) {
 	return "PEM", nil
 }
 

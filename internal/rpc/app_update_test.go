@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -113,7 +114,7 @@ func TestStatusCountsInstancesSeparately(t *testing.T) {
 
 func TestSetAppRejects(t *testing.T) {
 	w, _ := fixtureWithApp(t)
-	w.must(w.store.Secrets.Create(t.Context(), &argonv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "key"}, Values: []*argonv1.SecretValue{{Version: 1}}}))
+	w.must(w.store.Secrets.Create(t.Context(), &catalogv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "key"}, Values: []*argonv1.SecretValue{{Version: 1}}}))
 	for want, change := range map[string]func(*argonv1.AppSpec){
 		"mount path \"/data:rw\" contains a colon": func(s *argonv1.AppSpec) { s.Volumes[0].Path = "/data:rw" },
 		"path \"/key:ro\" contains a colon": func(s *argonv1.AppSpec) {

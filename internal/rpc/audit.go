@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"path"
 	"strings"
@@ -14,7 +13,6 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
@@ -31,8 +29,7 @@ import (
 
 // This file writes the audit log. Requests and error messages may contain secrets, so an audit
 // entry includes neither. It records only the name of the object that the request refers to, the
-// reason code of a failure, the settings that control access, and the redacted result of a
-// standard method.
+// reason code of a failure, a granted or revoked role, and the redacted result of a standard method.
 
 // auditTimeout bounds how long a call waits for its audit entry to be written to the catalog. The
 // wait is limited because some calls must work while the catalog is unavailable.
@@ -88,10 +85,7 @@ func (c auditedCall) result(ctx context.Context) (result argonv1.AuditResult, re
 	case c.err == nil, ctx.Err() != nil && permissionOf(c.procedure).GetVerb() == argonv1.Verb_VERB_CONNECT:
 		return argonv1.AuditResult_AUDIT_RESULT_SUCCEEDED, "" // Disconnecting is the normal end of a session.
 	}
-	code := resource.Classify(ctx, c.err)
-	if known, ok := errors.AsType[*resource.Error](c.err); ok {
-		code = known.Detail.GetReason()
-	}
+	code := resource.ReasonOf(ctx, c.err)
 	switch code {
 	case resource.ReasonNotAllowed, resource.ReasonNoCertificate, resource.ReasonBadCredential,
 		resource.ReasonLoginFailed, resource.ReasonRateLimited:
@@ -114,7 +108,7 @@ func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID stri
 	case isMutation && mutation.GetValidateOnly() && !denied:
 		return nil
 	case isLogin: // An unknown user name is not recorded, because it is often a mistyped password.
-		c.user = cmp.Or(session.GetUser().GetUser(), catalog.Named(&st.Users, login.GetPassword().GetUser())).GetMeta().GetName()
+		c.user = cmp.Or(session.GetUser().GetMeta(), catalog.Named(&st.Users, login.GetPassword().GetUser()).GetMeta()).GetName()
 	case caller.Kind == resource.Anonymous && !denied:
 		return nil
 	}
@@ -133,10 +127,12 @@ func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID stri
 		e.Project = resource.ProjectFrom(ctx)
 	}
 	describeRequest(e, c.request)
-	if spec := accessSettings(c.request); spec != nil && c.err == nil {
-		e.Audit.Details = describeSettings(spec, c.request)
-	} else if res, ok := c.response.(interface{ GetResource() *argonv1.Resource }); ok && c.err == nil {
+	if res, ok := c.response.(interface{ GetResource() *argonv1.Resource }); ok && c.err == nil {
 		e.Audit.Details = describeResult(schema.Unwrap(res.GetResource()))
+		// The result omits the fields that were cleared, and the secrets.
+		if update, _ := c.request.(*argonv1.UpdateResourceRequest); len(update.GetUpdateMask().GetPaths()) > 0 {
+			e.Audit.Details = fmt.Sprintf("set %.200s; %s", strings.Join(update.GetUpdateMask().GetPaths(), ","), e.Audit.Details)
+		}
 	}
 	if details := e.GetAudit().GetDetails(); details != "" {
 		e.Message = details + ", " + e.GetMessage()
@@ -180,31 +176,11 @@ func describeRequest(e *argonv1.Event, request any) {
 	}
 }
 
-// accessSettings returns the spec in a request that creates or changes a user or a project,
-// and nil for other requests. These specs contain no secrets.
-func accessSettings(request any) proto.Message {
-	switch req := request.(type) {
-	case interface{ GetSpec() *argonv1.UserSpec }:
-		return req.GetSpec()
-	case interface{ GetSpec() *argonv1.ProjectSpec }:
-		return req.GetSpec()
-	}
-	return nil
-}
-
-// describeSettings formats a spec as JSON. It names the updated fields, because JSON omits cleared ones.
-func describeSettings(spec proto.Message, request any) string {
-	text := compactJSON(spec)
-	if req, ok := request.(interface{ GetUpdateMask() *fieldmaskpb.FieldMask }); ok && len(req.GetUpdateMask().GetPaths()) > 0 {
-		return fmt.Sprintf("set %.200s from %.2000s", strings.Join(req.GetUpdateMask().GetPaths(), ","), text)
-	}
-	return fmt.Sprintf("set %.2000s", text)
-}
-
 // describeResult formats the settings that a standard method has written. The request would be misleading, because
 // its mask may exclude some of its fields.
 func describeResult(r schema.Object) string {
-	meta := &argonv1.Meta{DeletionProtection: r.GetMeta().GetDeletionProtection()}
+	is := r.GetMeta() // The generation shows whether a secret has changed.
+	meta := &argonv1.Meta{DeletionProtection: is.GetDeletionProtection(), Generation: is.GetGeneration()}
 	settings := schema.Fill(schema.New(schema.KindOf(r)), meta, schema.Spec(r))
 	return fmt.Sprintf("now %.2000s", compactJSON(redact.Message(settings)))
 }

@@ -43,7 +43,7 @@ func (emptySnapshot) Close() error                                      { return
 func newBackupSite(t *testing.T) backupSite {
 	t.Parallel()
 	w := newTenants(t)
-	w.root.ok("CreateBackupTarget", `{"name": "t", "spec": {"url": %q, "projects": ["shop"]}, "recoveryKey": %q}`,
+	w.root.ok("CreateBackupTarget", `{"name": "t", "spec": {"url": %q, "projects": ["shop"], "recoveryKey": %q}}`,
 		t.TempDir(), repo.NewKey().Encode())
 	env := *w.env
 	env.Volumes = emptyVolumes{}
@@ -207,13 +207,13 @@ func TestRestoreGrantsNoWithdrawnAccess(t *testing.T) {
 func TestRestoredMachineDependsOnItsGrants(t *testing.T) {
 	w := newBackupSite(t)
 	const grants = `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"%s]}}`
-	w.root.ok("SetProject", grants, `, "HOST_ACCESS_LOW_PORTS"`)
+	w.root.ok("UpdateProject", grants, `, "HOST_ACCESS_LOW_PORTS"`)
 	w.addMachine(w.shop, inDefaultNetwork+`, "ports": [{"clusterPort": 80, "guestPort": 80}]`)
 	w.run(w.shop, "CreateBackup", `{"name": "machine/db"}`)
 	w.drop("db")
 	w.run(w.root.in("shop"), "RestoreBackup", `{"name": "machine/db"}`)
 	w.shop.ok("StopMachine", `{"name": "db"}`)
-	w.root.ok("SetProject", grants, "")
+	w.root.ok("UpdateProject", grants, "")
 	w.shop.fails("port 80", "StartMachine", `{"name": "db"}`)
 }
 
@@ -273,7 +273,7 @@ func TestBackupJobsIgnoreNamesakes(t *testing.T) {
 	w.run(old, "CreateBackup", `{"name": "volume/data"}`)
 	w.must(w.store.Volumes.Delete(t.Context(), catalog.Named(&w.current("old").Volumes, "data")))
 	old.ok("RestoreBackup", `{"name": "volume/data"}`)
-	w.root.ok("RemoveProject", `{"name": "old"}`)
+	w.root.ok("DeleteProject", `{"name": "old"}`)
 	w.root.ok("CreateProject", `{"name": "old"}`)
 	w.runJobs("project old was removed")
 	old.fails("an earlier project", "RestoreBackup", `{"name": "volume/data"}`)
@@ -320,7 +320,7 @@ func (w backupSite) runPolicy() {
 func (w backupSite) addLAN() {
 	w.changeServer("A", func(s *argonv1.Server) { s.Bridges = []string{"br0"} })
 	w.root.ok("CreateNetwork", `{"name": "lan", "spec": {"bridged": {"bridge": "br0"}}}`)
-	w.root.ok("SetProject", `{"name": "shop", "spec": {"networkIds": ["lan"]}}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"networkIds": ["lan"]}}`)
 }
 
 func (w backupSite) addFloatingIP() {
@@ -390,7 +390,7 @@ func TestDrillHasTheProjectsQuota(t *testing.T) {
 	w := newBackupSite(t)
 	w.addVolume("data")
 	w.runPolicy()
-	w.root.ok("SetProject", `{"name": "shop", "spec": {"quota": {"storageBytes": 1}}}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"quota": {"storageBytes": 1}}}`)
 	name := w.root.ok("RecoverBackups", `{"drill": true}`).get("name")
 	w.root.fails("already in progress", "RecoverBackups", `{"drill": true}`)
 	w.runJobs("1 of 1 backup failed")
@@ -514,7 +514,7 @@ func TestCopiesLeaveRulesOfSharedNetworkAlone(t *testing.T) {
 	w := newBackupSite(t)
 	w.changeServer("A", func(s *argonv1.Server) { s.Bridges = []string{"br0"} })
 	w.root.ok("CreateNetwork", lanWithSubnet)
-	w.root.ok("SetProject", `{"name": "shop", "spec": {"networkIds": ["lan"], "hostAccess": ["HOST_ACCESS_EMULATION"]}}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"networkIds": ["lan"], "hostAccess": ["HOST_ACCESS_EMULATION"]}}`)
 	w.addMachine(w.root.in("shop"), `"networks": [{"networkId": "lan", "addresses": ["192.0.2.9"]}]`)
 	w.addRule(w.root, "by-address", "lan", "DENY", `, "from": [{"subnet": "192.0.2.9"}]`)
 	w.run(w.shop, "CreateBackup", `{"name": "machine/db"}`)

@@ -37,7 +37,7 @@ func storeBackup(t *testing.T, dir string, key repo.Key, b *argonv1.Backup) stri
 func TestBackupAccess(t *testing.T) {
 	w, dir, key := newTenants(t), t.TempDir(), repo.NewKey()
 	tenant := w.member("tenant", authz.Admin, "shop")
-	w.root.ok("CreateBackupTarget", `{"name": "t", "spec": {"url": %q}, "recoveryKey": %q}`, dir, key.Encode())
+	w.root.ok("CreateBackupTarget", `{"name": "t", "spec": {"url": %q, "recoveryKey": %q}}`, dir, key.Encode())
 	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
 	store := func(change func(*argonv1.Backup)) string {
@@ -50,7 +50,7 @@ func TestBackupAccess(t *testing.T) {
 	}
 	own := store(func(*argonv1.Backup) {})
 	tenant.fails("not_found", "GetBackup", `{"name": %q}`, own)
-	w.root.ok("SetBackupTarget", `{"name": "t", "spec": {"projects": ["shop"]}}`)
+	w.root.ok("UpdateBackupTarget", `{"name": "t", "spec": {"projects": ["shop"]}}`)
 	tenant.ok("GetBackup", `{"name": %q}`, own)
 	tenant.fails("only a cluster admin", "RemoveBackup", `{"name": %q}`, own)
 	tenant.fails("only a cluster admin", "CreateBackup", `{"name": "cluster"}`)
@@ -81,5 +81,5 @@ func TestBackupAccess(t *testing.T) {
 		t.Error("a tenant's job is unrestricted, or the tenant sees the cluster's jobs")
 	}
 	w.root.fails("is being restored", "RemoveBackup", `{"name": %q}`, own)
-	w.root.fails("in use by job", "RemoveBackupTarget", `{"name": "t"}`)
+	w.root.fails("in use by job", "DeleteBackupTarget", `{"name": "t"}`)
 }

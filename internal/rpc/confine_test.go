@@ -54,7 +54,7 @@ func confinedFixture(t *testing.T) *fixture {
 	withKeys(w)
 	for _, name := range []string{"a", "b"} {
 		id := strings.ToUpper(name)
-		_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: name, Value: []byte("value of " + name)})
+		_, err := w.setSecret(name, "value of "+name)
 		w.must(err)
 		w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "I" + id, Name: name}, Copies: []*argonv1.ImageCopy{{ServerId: "C"}}}))
 		w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Id: "V" + id, Name: name}, Replicas: []*argonv1.Replica{{Id: 1, ServerId: id}}}))
@@ -123,7 +123,7 @@ func TestConfinedServerSeesOnlyItsObjects(t *testing.T) {
 
 func TestConfinedServerGetsOnlyItsSecrets(t *testing.T) {
 	w := confinedFixture(t)
-	_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "b", Value: []byte("next value")})
+	_, err := w.setSecret("b", "next value")
 	w.must(err)
 	b := w.as(serverB)
 	for _, tt := range []struct {

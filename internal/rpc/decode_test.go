@@ -14,8 +14,10 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
 )
 
 // An overly complex request must be rejected before it is decoded. Any authenticated caller can send
@@ -81,8 +83,9 @@ func TestOnlyServersMaySendUnknownFields(t *testing.T) {
 
 func TestCompressedRequestIsLimited(t *testing.T) {
 	w := newTenants(t)
-	secrets := argonv1connect.NewSecretServiceClient(w.root, w.root.server.URL, connect.WithSendGzip())
-	_, err := call(t, secrets.SetSecret, &argonv1.SetSecretRequest{Value: make([]byte, 2*MaxMessage)})
+	resources := argonv1connect.NewResourceServiceClient(w.root, w.root.server.URL, connect.WithSendGzip())
+	huge := schema.Wrap(secrets.New(nil, make([]byte, 2*MaxMessage)))
+	_, err := call(t, resources.CreateResource, &argonv1.CreateResourceRequest{Resource: huge})
 	if connect.CodeOf(err) != connect.CodeResourceExhausted {
 		t.Errorf("error = %v, want the size limit", err)
 	}

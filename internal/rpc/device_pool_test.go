@@ -9,7 +9,7 @@ import (
 func TestDevicePoolGrants(t *testing.T) {
 	w := newTenants(t)
 	editor := w.member("editor", authz.Admin, "shop")
-	w.root.ok("SetProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"]}}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"]}}`)
 	editor.fails("not allowed in project shop", "CreateMachine", newMachine, "a", `, "cpuset": "1"`)
 	editor.fails("not allowed in project shop", "CreateMachine", newMachine, "a", `, "hugePageBytes": 2097152`)
 

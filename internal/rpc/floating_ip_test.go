@@ -80,7 +80,7 @@ func TestFloatingIPs(t *testing.T) {
 		"isolated machine":                  {w.createFloatingIP("new", "office", "192.0.2.60", "wine"), resource.ReasonUnsuitable, "isolated"},
 		"machine in the bridged network":    {w.createFloatingIP("new", "office", "192.0.2.60", "desk"), resource.ReasonUnsuitable, "no known address"},
 		"machine with user-mode networking": {w.createFloatingIP("new", "office", "192.0.2.60", "old"), resource.ReasonUnsuitable, "no known address"},
-		"remove its network":                {w.removeNetwork("office"), resource.ReasonInUse, "machine desk is still attached"},
+		"remove its network":                {w.removeNetwork("office"), resource.ReasonInUse, "used by floating IPs mail, site"},
 		"remove its machine":                {w.removeMachine("web"), resource.ReasonInUse, "mail, site"},
 		"machine leaves its network":        {w.moveToNetwork("web", "cellar"), resource.ReasonInUse, "is the target of floating IP"},
 		"overlapping network":               {w.createOverlay("192.0.2.0/24"), resource.ReasonInUse, "floating-ip"},

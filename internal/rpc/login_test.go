@@ -27,7 +27,7 @@ const (
 )
 
 func (w *tenants) addAlice() {
-	w.root.ok("CreateUser", `{"name": "alice", "password": %q, "spec": {"roles": [{"role": 2, "project": "shop"}]}}`, alicePassword)
+	w.root.ok("CreateUser", `{"name": "alice", "spec": {"password": %q, "roles": [{"role": 2, "project": "shop"}]}}`, alicePassword)
 }
 
 func TestPasswordGuessing(t *testing.T) {

@@ -135,6 +135,7 @@ func TestApplyChecksTheRevisionOfAVolume(t *testing.T) {
 
 // pinsOf makes a call, and returns an actor that repeats the pins of the response.
 func (a actor) pinsOf(method, request string) actor {
+	method, request = expandStandardCall(method, request)
 	a.t.Helper()
 	url := a.server.URL + procedureNamed(method)
 	req, _ := http.NewRequestWithContext(a.t.Context(), http.MethodPost, url, strings.NewReader(request))
@@ -152,19 +153,13 @@ func (a actor) pinsOf(method, request string) actor {
 func TestClusterWideObjectsArePinned(t *testing.T) {
 	w := newTenants(t)
 	const x = `{"name": "x"}`
-	for _, kind := range []string{"User", "Project"} {
+	for _, kind := range []string{"User", "Group", "Project"} {
 		w.root.ok("Create"+kind, x)
 		pinned := w.root.pinsOf("Get"+kind, x)
-		w.root.ok("Remove"+kind, x)
+		w.root.ok("Delete"+kind, x)
 		w.root.ok("Create"+kind, x)
-		pinned.fails("was replaced", "Remove"+kind, x)
+		pinned.fails("was replaced", "Delete"+kind, x)
 	}
-	const group = `{"kind": "group", "name": "x"}`
-	w.root.create("group", "x", "{}")
-	pinned := w.root.pinsOf("GetResource", group)
-	w.root.ok("DeleteResource", group)
-	w.root.create("group", "x", "{}")
-	pinned.fails("was replaced", "DeleteResource", group)
 	w.root.in("x").with(client.PinHeader, "project/x=old").fails("was replaced", "ListVolumes", "{}")
 
 	tenant := w.member("editor", authz.Editor, "shop").pinsOf("GetProject", x)
@@ -195,7 +190,7 @@ func TestWriteIsAdmittedAgainAfterItsProjectChanges(t *testing.T) {
 	w.root.in("shop").ok("CreateVolume", `{"name": "db", "sizeBytes": 1048576}`)
 	var once sync.Once
 	err := w.env.Update(resource.WithProject(t.Context(), "shop"), func(st *catalog.State, txn *catalog.Txn) error {
-		once.Do(func() { w.root.ok("SetProject", `{"name": "shop", "spec": {"quota": {"storageBytes": 1048576}}}`) })
+		once.Do(func() { w.root.ok("UpdateProject", `{"name": "shop", "spec": {"quota": {"storageBytes": 1048576}}}`) })
 		v := proto.CloneOf(catalog.Named(&st.Volumes, "db"))
 		v.SizeBytes *= 2
 		txn.Put(v)

@@ -39,7 +39,7 @@ func (w *tenants) addCanaries(project string) map[string]string {
 	ids["network"] = root.ok("CreateNetwork", `{"name": "canary", "spec": {"overlay": {"subnets": ["10.200.0.0/24"]}}}`).get("id")
 	ids["machine"] = root.ok("CreateMachine", newMachine, "canary", `, "ports": [{"clusterPort": 8080, "guestPort": 80}], "networks": [{"networkId": "canary", "mac": "02:00:00:00:00:01"}]`).get("id")
 	ids["volume"] = root.ok("CreateVolume", `{"name": "canary-data", "sizeBytes": 1048576}`).get("id")
-	ids["secret"] = root.ok("SetSecret", `{"name": "canary", "value": "c2VjcmV0"}`).get("id")
+	ids["secret"] = root.ok("CreateSecret", `{"name": "canary", "spec": {"value": "c2VjcmV0"}}`).get("id")
 	ids["app"] = root.ok("CreateApp", newApp, "canary-app", "").get("id")
 	root.ok("CreateSnapshot", `{"volume": "canary-data", "name": "canary"}`)
 	root.ok("CreateFirewallRule", `{"name": "canary", "spec": {"networkId": "canary", "action": 1}}`)
@@ -131,7 +131,7 @@ func TestOtherProjectsCannotBeAttached(t *testing.T) {
 
 func TestQuotas(t *testing.T) {
 	w := newTenants(t)
-	w.root.ok("SetProject", `{"name": "shop", "spec": {"hostAccess": [1], "quota": {"cpus": 3, "memoryBytes": 2147483648, "storageBytes": 6291456}}}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": [1], "quota": {"cpus": 3, "memoryBytes": 2147483648, "storageBytes": 6291456}}}`)
 	editor := w.member("editor", authz.Editor, "shop")
 	editor.ok("CreateMachine", newMachine, "web", `, "cpus": 2`)
 	editor.fails("vCPU quota exceeded: 2 requested, 2 of 3 in use", "CreateMachine", newMachine, "x", `, "cpus": 2`)
@@ -155,7 +155,7 @@ func TestQuotas(t *testing.T) {
 	editor.fails("storage quota", "ResizeVolume", `{"name": "web", "sizeBytes": 2097152}`)
 	editor.fails("storage quota", "CreateSnapshot", `{"volume": "web", "name": "x"}`)
 
-	w.root.ok("SetProject", `{"name": "shop", "spec": {"quota": {"cpus": 0}}}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"quota": {"cpus": 0}}}`)
 	editor.ok("SetMachine", `{"name": "web", "spec": {"cpus": 1}}`) // A project over its quota can shrink.
 }
 
@@ -168,10 +168,10 @@ func TestHostAccess(t *testing.T) {
 		{"EMULATION", "CreateMachine", fmt.Sprintf(newMachine, "c", "")},
 	} {
 		editor.fails("not allowed in project shop", c.rpc, "%s", c.body)
-		w.root.ok("SetProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_%s"]}}`, c.feature)
+		w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_%s"]}}`, c.feature)
 		editor.ok(c.rpc, "%s", c.body)
 	}
-	w.root.ok("SetProject", `{"name": "shop", "updateMask": "hostAccess"}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "updateMask": "spec.hostAccess"}`)
 	editor.fails("without emulation", "StartMachine", `{"name": "c"}`)
 	w.changeServer("B", func(s *argonv1.Server) { s.Acceleration = argonv1.Acceleration_ACCELERATION_KVM })
 	editor.fails("needs emulation", "CreateMachine", newMachine, "d", `, "acceleration": "ACCELERATION_TCG"`)
@@ -208,7 +208,7 @@ func TestSharedBridgedNetwork(t *testing.T) {
 	w.root.ok("CreateMachine", newMachine, "canary", nic)
 	editor := w.member("editor", authz.Editor, "shop")
 	editor.fails("not_found", "CreateMachine", newMachine, "a", nic)
-	w.root.ok("SetProject", `{"name": "shop", "spec": {"networkIds": ["lan"], "hostAccess": [1], "quota": {"ips": 1}}}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"networkIds": ["lan"], "hostAccess": [1], "quota": {"ips": 1}}}`)
 	editor.ok("CreateMachine", newMachine, "a", nic)
 	editor.fails("IP quota", "CreateMachine", newMachine, "b", nic)
 	if res := editor.ok("GetNetwork", `{"name": "lan"}`); res.has("canary") || strings.Count(string(res), `"mac"`) != 1 {
@@ -216,18 +216,19 @@ func TestSharedBridgedNetwork(t *testing.T) {
 	}
 	editor.fails("shared by another project", "DeleteNetwork", `{"name": "lan"}`)
 	editor.fails("shared by another project", "CreateFirewallRule", `{"name": "r", "spec": {"networkId": "lan", "action": 2}}`)
-	w.root.fails("shared with other projects", "DeleteNetwork", `{"name": "lan"}`)
-	w.root.fails("still has workloads", "SetProject", `{"name": "shop", "updateMask": "networkIds"}`)
+	w.root.fails("used by project shop", "DeleteNetwork", `{"name": "lan"}`)
+	w.root.fails("shared with other projects", "UpdateNetwork", `{"name": "lan", "newName": "x"}`)
+	w.root.fails("still has workloads", "UpdateProject", `{"name": "shop", "updateMask": "spec.networkIds"}`)
 }
 
 func TestRemovedProjectLeavesNothingToItsNamesake(t *testing.T) {
 	w := newTenants(t)
 	former := w.member("former", authz.Admin, "shop")
-	former.ok("SetSecret", `{"name": "canary", "value": "c2VjcmV0"}`)
-	w.root.fails("not empty: remove image app; secret canary", "RemoveProject", `{"name": "shop"}`)
-	former.ok("RemoveSecret", `{"name": "canary"}`)
+	former.ok("CreateSecret", `{"name": "canary", "spec": {"value": "c2VjcmV0"}}`)
+	w.root.fails("not empty: remove image app; secret canary", "DeleteProject", `{"name": "shop"}`)
+	former.ok("DeleteSecret", `{"name": "canary"}`)
 	former.ok("RemoveImage", `{"name": "app"}`)
-	w.root.ok("RemoveProject", `{"name": "shop"}`)
+	w.root.ok("DeleteProject", `{"name": "shop"}`)
 	w.root.in("shop").fails(`project "shop" does not exist`, "ListMachines", "{}")
 	w.root.ok("CreateProject", `{"name": "shop"}`)
 	former.fails("has no role", "ListMachines", "{}")
@@ -262,7 +263,7 @@ func TestEditorsCannotCaptureAddresses(t *testing.T) {
 		s.Bridges, s.HostAddresses = []string{"br0"}, []string{"10.128.255.1/16", "192.0.2.2/24"}
 	})
 	w.root.ok("CreateNetwork", `{"name": "lan", "spec": {"bridged": {"bridge": "br0", "subnets": ["192.0.2.0/24"], "range": "192.0.2.100-192.0.2.150"}}}`)
-	w.root.ok("SetProject", `{"name": "shop", "spec": {"networkIds": ["lan"], "hostAccess": [1]}}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"networkIds": ["lan"], "hostAccess": [1]}}`)
 	editor := w.member("editor", authz.Editor, "shop")
 	editor.fails("only a cluster admin", "CreateNetwork", `{"name": "x", "spec": {"overlay": {"subnets": ["10.200.0.0/24"]}}}`)
 	if res := editor.ok("CreateNetwork", `{"name": "x"}`); !res.has("10.129.0.0/20") {
@@ -277,7 +278,7 @@ func TestEditorsCannotCaptureAddresses(t *testing.T) {
 func TestQuotaReservesScheduledCheckpoints(t *testing.T) {
 	w := newTenants(t)
 	// The quota would suffice for two checkpoints if the saved memory had no overhead.
-	w.root.ok("SetProject", `{"name": "shop", "spec": {"quota": {"storageBytes": %d}}}`, 260<<20)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"quota": {"storageBytes": %d}}}`, 260<<20)
 	w.root.in("shop").fails("storage quota", "CreateMachine", newMachine, "web", `, "memoryBytes": 134217728, "checkpointInterval": "3600s", "checkpointsKept": 1`)
 }
 
@@ -298,7 +299,7 @@ func TestAppCannotOutgrowTheServers(t *testing.T) {
 func TestAppRecordsRequiredGrants(t *testing.T) {
 	w := newTenants(t)
 	editor, admin := w.member("editor", authz.Editor, "shop"), w.root.in("shop")
-	w.root.ok("SetProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_LOW_PORTS"]}}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_LOW_PORTS"]}}`)
 	const port = `, "ports": [{"clusterPort": 443, "guestPort": 443}]`
 	for i, step := range []struct{ got, want bool }{
 		{editor.ok("CreateApp", newApp, "a", port).has("LOW_PORTS"), true},
@@ -359,10 +360,10 @@ func TestMachineCannotStartWithWithdrawnGrant(t *testing.T) {
 	w := newTenants(t)
 	editor, admin := w.member("editor", authz.Editor, "shop"), w.root.in("shop")
 	const grants, port = `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"%s]}}`, `, "ports": [{"clusterPort": %d, "guestPort": 1}]`
-	w.root.ok("SetProject", grants, `, "HOST_ACCESS_LOW_PORTS"`)
+	w.root.ok("UpdateProject", grants, `, "HOST_ACCESS_LOW_PORTS"`)
 	editor.ok("CreateMachine", newMachine, "own", fmt.Sprintf(port, 443))
 	admin.ok("CreateMachine", newMachine, "given", fmt.Sprintf(port, 444))
-	w.root.ok("SetProject", grants, "")
+	w.root.ok("UpdateProject", grants, "")
 	editor.ok("StopMachine", `{"name": "own"}`)
 	editor.ok("StopMachine", `{"name": "given"}`)
 	editor.fails("port 443", "StartMachine", `{"name": "own"}`)

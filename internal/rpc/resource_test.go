@@ -14,10 +14,12 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/kinds"
@@ -75,6 +77,25 @@ var kindSamples = map[string]kindSample{
 		first:   `{"smtpServer": "mail:25", "from": "a@b", "to": ["c@d"], "delay": "30s"}`,
 		second:  `{"smtpServer": "mail:587", "from": "a@b", "to": ["e@f"], "delay": "0s"}`,
 		invalid: map[string]string{`{}`: "either a webhook", `{"delay": "-1s"}`: "delay", `{"secret": "a\nb"}`: "secret"},
+	},
+	"project": {
+		first:   `{"quota": {"cpus": 1}, "networkIds": ["lan"]}`,
+		second:  `{"hostAccess": [1]}`,
+		invalid: map[string]string{`{"hostAccess": [0]}`: "host_access", `{"networkIds": ["net"]}`: "cannot share"},
+	},
+	"user": {
+		first:   `{"roles": [{"role": 1, "project": "shop"}]}`,
+		second:  `{"disabled": true}`,
+		invalid: map[string]string{`{"groups": ["none"]}`: `"none" does not exist`, `{"displayName": "\n"}`: "display_name"},
+	},
+	"secret": {first: `{"value": "YQ=="}`, second: `{"value": ""}`},
+	"backup-target": {
+		first:  `{"url": "$DIR", "recoveryKey": "$KEY", "maxJobs": 1, "verifySchedule": "never", "pruneSchedule": "never"}`,
+		second: `{"url": "$DIR", "recoveryKey": "$KEY", "maxJobs": 2, "verifySchedule": "@daily", "pruneSchedule": "never"}`,
+		invalid: map[string]string{
+			`{"url": "/a", "maxJobs": 65}`: "max_jobs", `{"url": "/a", "credentialsSecret": "none"}`: "no secret",
+			`{"url": "/a", "credentials": "a", "credentialsSecret": "b"}`: "not both",
+		},
 	},
 	"group": {
 		first:  `{"roles": [{"role": 1, "project": "shop"}]}`,
@@ -136,6 +157,9 @@ func (k kindTest) expect(spec string, generation int64) {
 		k.t.Fatal(err)
 	}
 	got := schema.Unwrap(res.GetResource())
+	for _, f := range schema.Fields(got, schema.IsSecret) {
+		f.Clear(schema.Unwrap(want.GetResource()))
+	}
 	sameSpec := proto.Equal(schema.Spec(got), schema.Spec(schema.Unwrap(want.GetResource())))
 	if !sameSpec || got.GetMeta().GetGeneration() != generation {
 		k.t.Errorf("got %v, want generation %d with %s", got, generation, spec)
@@ -144,7 +168,7 @@ func (k kindTest) expect(spec string, generation int64) {
 
 // addTargetRecord adds the backup target "nas" without a repository.
 func (w *tenants) addTargetRecord() {
-	w.must(w.store.Txn().Create(&argonv1.BackupTarget{Meta: &argonv1.Meta{Name: "nas"}}).Commit(w.t.Context()))
+	w.must(w.store.Txn().CreateUnchecked(&catalogv1.BackupTarget{Meta: &argonv1.Meta{Name: "nas"}}).Commit(w.t.Context()))
 }
 
 // addNetworks adds the bridged network "lan", and the overlay "net" with the machine "web".
@@ -174,6 +198,8 @@ func TestStandardMethods(t *testing.T) {
 				if k.t = t; k.first == "" {
 					t.Fatal("add the kind to kindSamples")
 				}
+				repository := strings.NewReplacer("$DIR", t.TempDir(), "$KEY", repo.NewKey().Encode())
+				k.first, k.second = repository.Replace(k.first), repository.Replace(k.second)
 				test(k)
 				k.ok("DeleteResource", "{%s}", k.named())
 				k.fails("does not exist", "GetResource", "{%s}", k.named())
@@ -221,6 +247,7 @@ func (k kindTest) rules() {
 func (k kindTest) dryRun() {
 	const options = `"validateOnly": true, "requestId": "dry"`
 	_, dry, _ := strings.Cut(string(k.ok("CreateResource", "{%s, %s}", k.write(k.first), options)), `"spec"`)
+	dry, _, _ = strings.Cut(dry, `"since"`)
 	if real := k.create(k.kind, "a", k.first); dry == "" || !real.has(dry) {
 		k.t.Errorf("the dry run returned %s, but the real call %s", dry, real)
 	}
@@ -284,6 +311,7 @@ func (k kindTest) listAndWatch() {
 	receive(1)
 	k.ok("UpdateResource", `{%s, "updateMask": "meta.labels"}`, k.write("{}"))
 	receive(0, id)
+	k.ok("DeleteResource", `{"kind": %q, "name": "b"}`, k.kind)
 }
 
 func TestDryRunOnFullCatalog(t *testing.T) {
@@ -309,9 +337,9 @@ func TestReferencesDecideDeletion(t *testing.T) {
 	}
 	w.addTargetRecord()
 	w.root.create("backup-policy", "p", `{"schedule": "@yearly", "projects": ["old"]}`)
-	w.root.fails("used by backup policy p", "RemoveBackupTarget", `{"name": "nas"}`)
+	w.root.fails("used by backup policy p", "DeleteBackupTarget", `{"name": "nas"}`)
 	w.root.create("group", "g", `{"roles": [{"role": 1, "project": "old"}, {"role": 1, "cluster": true}]}`)
-	w.root.ok("RemoveProject", `{"name": "old"}`)
+	w.root.ok("DeleteProject", `{"name": "old"}`)
 	if g := w.root.ok("GetResource", `{"kind": "group", "name": "g"}`); g.has(`"old"`) || !g.has(`"cluster"`) {
 		t.Errorf("after the removal of a project: %s", g)
 	}
@@ -444,7 +472,7 @@ func TestProjectRemovalRespectsProtectedNetwork(t *testing.T) {
 	w := newTenants(t)
 	w.root.ok("CreateProject", `{"name": "new"}`)
 	w.root.in("new").ok("UpdateResource", "{%s}", resourceField("network", `"name": "default", "deletionProtection": true`, "{}"))
-	w.root.fails("deletion protection", "RemoveProject", `{"name": "new"}`)
+	w.root.fails("deletion protection", "DeleteProject", `{"name": "new"}`)
 }
 
 func TestPruneInAProjectSparesTheCluster(t *testing.T) {

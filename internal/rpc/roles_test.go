@@ -124,13 +124,13 @@ func TestLastAdminStays(t *testing.T) {
 	w := newTenants(t)
 	alice := w.member("alice", authz.Admin, "")
 	const last, binding = "last cluster admin", `{"role": 4, "cluster": true}`
-	alice.fails(last, "RemoveUser", `{"name": "alice"}`)
-	alice.fails(last, "SetUser", `{"name": "alice", "spec": {"disabled": true}}`)
+	alice.fails(last, "DeleteUser", `{"name": "alice"}`)
+	alice.fails(last, "UpdateUser", `{"name": "alice", "spec": {"disabled": true}}`)
 	alice.fails(last, "RevokeRole", `{"user": "alice", "binding": %s}`, binding)
 	alice.fails(last, "GrantRole", `{"user": "alice", "binding": {"role": 1, "cluster": true}}`)
 	alice.create("group", "admins", `{"roles": [`+binding+`]}`)
 	alice.ok("CreateUser", `{"name": "bob", "spec": {"groups": ["admins"]}}`)
-	alice.ok("RemoveUser", `{"name": "alice"}`)
+	alice.ok("DeleteUser", `{"name": "alice"}`)
 	w.root.fails(last, "DeleteResource", `{"kind": "group", "name": "admins"}`)
 	w.root.fails(last, "UpdateResource", `{%s, "updateMask": "spec.roles"}`, resourceField("group", `"name": "admins"`, "{}"))
 }
@@ -139,8 +139,8 @@ func TestRevocationEndsStreams(t *testing.T) {
 	w := newTenants(t)
 	w.addRunningMachine("shop")
 	for name, body := range map[string]string{
-		"RemoveUser":       `{"name": "USER"}`,
-		"SetUser":          `{"name": "USER", "spec": {"disabled": true}}`,
+		"DeleteUser":       `{"name": "USER"}`,
+		"UpdateUser":       `{"name": "USER", "spec": {"disabled": true}}`,
 		"SetPassword":      `{"user": "USER", "password": "a long password"}`,
 		"RevokeRole":       `{"user": "USER", "binding": {"role": 2, "project": "shop"}}`,
 		"GrantRole":        `{"user": "USER", "binding": {"role": 1, "project": "shop"}}`,
@@ -173,10 +173,10 @@ func TestAuditNamesPrivilegeChanges(t *testing.T) {
 	if res := w.root.ok("ListEvents", `{"kind": "audit", "name": "wheel"}`); !res.has("staff") || res.has("ignored") {
 		t.Errorf("audit log: %s", res)
 	}
-	w.root.ok("CreateUser", `{"name": "eve", "password": "a long password", "spec": {"groups": ["wheel"]}}`)
-	w.root.ok("SetUser", `{"name": "eve", "updateMask": "disabled"}`)
+	w.root.ok("CreateUser", `{"name": "eve", "spec": {"password": "a long password", "groups": ["wheel"]}}`)
+	w.root.ok("UpdateUser", `{"name": "eve", "updateMask": "spec.disabled"}`)
 	res := w.root.ok("ListEvents", `{"kind": "audit", "name": "eve"}`)
-	if !res.has("wheel") || !res.has("set disabled") || res.has("a long password") {
+	if !res.has("wheel") || !res.has("set spec.disabled") || res.has("a long password") {
 		t.Errorf("audit log: %s", res)
 	}
 	w.root.ok("GrantRole", `{"user": "eve", "binding": {"role": %d, "project": "shop"}}`, authz.Editor)
@@ -191,8 +191,8 @@ func TestAuditEntries(t *testing.T) {
 	viewer.fails("editor role", "ExecInApp", `{"start": {"name": "web"}}`)
 	viewer.fails("admin role", "ListEvents", `{"kind": "audit"}`)
 	owner.fails("does not exist", "Console", `{"name": "web"}`)
-	owner.ok("SetSecret", `{"name": "key", "value": "c2VjcmV0"}`)
-	w.root.in("lab").ok("SetSecret", `{"name": "other", "value": "c2VjcmV0"}`)
+	owner.ok("CreateSecret", `{"name": "key", "spec": {"value": "c2VjcmV0"}}`)
+	w.root.in("lab").ok("CreateSecret", `{"name": "other", "spec": {"value": "c2VjcmV0"}}`)
 
 	res, err := call(t, argonv1connect.NewEventServiceClient(owner.in(""), w.public.URL).ListEvents, &argonv1.ListEventsRequest{Kind: record.AuditKind})
 	w.must(err)
@@ -203,7 +203,7 @@ func TestAuditEntries(t *testing.T) {
 	}
 	want := []string{
 		"GrantRole owner succeeded", "GrantRole viewer succeeded", "viewer 127.0.0.1 ExecInApp web denied",
-		"owner 127.0.0.1 Console web started", "owner 127.0.0.1 Console web failed", "owner 127.0.0.1 SetSecret key succeeded",
+		"owner 127.0.0.1 Console web started", "owner 127.0.0.1 Console web failed", "owner 127.0.0.1 CreateSecret key succeeded",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q\nwant %q", got, want)

@@ -81,10 +81,10 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 	)
 	host := servers.Host{Local: a.local, WriteMetrics: a.writeMetrics}
 	mux := http.NewServeMux()
-	mux.Handle(argonv1connect.NewAccessServiceHandler(access.Service{Env: env, Hasher: a.hasher}, with))
+	mux.Handle(argonv1connect.NewAccessServiceHandler(access.Service{Env: env}, with))
 	mux.Handle(argonv1connect.NewAppServiceHandler(appHandler{apps.Service{Env: env}}, with))
 	mux.Handle(argonv1connect.NewAuthServiceHandler(authHandler{
-		logins.Service{Env: env, Hasher: a.hasher, Limiter: &a.limiter},
+		logins.Service{Env: env, Limiter: &a.limiter},
 	}, with))
 	mux.Handle(argonv1connect.NewBackupServiceHandler(backupHandler{
 		backups.Service{Env: env, FileRequests: &a.fileRequests},

@@ -12,6 +12,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
@@ -51,8 +52,8 @@ func specWithSecrets(uses ...*argonv1.SecretRef) *argonv1.AppSpec {
 func TestSecret(t *testing.T) {
 	w := newFixture(t)
 	withKeys(w)
-	set := func(value string) (*argonv1.SetSecretResponse, error) {
-		return call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "db", Value: []byte(value)})
+	set := func(value string) (*argonv1.Secret, error) {
+		return w.setSecret("db", value)
 	}
 	_, err := set("first-value")
 	w.must(err)
@@ -67,11 +68,11 @@ func TestSecret(t *testing.T) {
 		t.Errorf("secret references = %v", u)
 	}
 	res, err := set("first-value")
-	if err != nil || !res.GetUnchanged() {
+	if err != nil || res.GetMeta().GetGeneration() != 1 {
 		t.Errorf("setting the same value: %v, %v", res, err)
 	}
 	res, err = set("second-value")
-	if err != nil || res.GetUnchanged() || !slices.Equal(res.GetSecret().GetApps(), []string{"app"}) {
+	if err != nil || res.GetMeta().GetGeneration() != 2 || !slices.Equal(res.GetStatus().GetApps(), []string{"app"}) {
 		t.Errorf("setting a new value: %v, %v", res, err)
 	}
 	st, err := w.env.CurrentState(t.Context())
@@ -86,9 +87,9 @@ func TestSecret(t *testing.T) {
 			t.Errorf("version %d = %q, %v", version, got, err)
 		}
 	}
-	listed, err := call(t, w.secrets.ListSecrets, &argonv1.ListSecretsRequest{})
+	listed, err := client.List[*argonv1.Secret](w.t.Context(), w.client, "", nil)
 	w.must(err)
-	for _, shown := range []proto.Message{s, res, listed} {
+	for _, shown := range []proto.Message{s, res, listed[0]} {
 		all, err := proto.Marshal(shown)
 		w.must(err)
 		if bytes.Contains(all, []byte("-value")) || shown != proto.Message(s) && bytes.Contains(all, s.GetValues()[1].GetCiphertext()) {
@@ -104,18 +105,18 @@ func TestSecret(t *testing.T) {
 	})
 	w.must(err)
 	res, err = set("second-value")
-	if err != nil || res.GetUnchanged() || len(res.GetSecret().GetSecret().GetValues()) != 2 {
+	if err != nil || res.GetMeta().GetGeneration() != 3 || res.GetStatus().GetVersion() != 2 {
 		t.Errorf("setting the same value after a rollback: %v, %v", res, err)
 	}
-	if res, err = set("second-value"); err != nil || !res.GetUnchanged() {
+	if res, err = set("second-value"); err != nil || res.GetMeta().GetGeneration() != 3 {
 		t.Errorf("setting the value that the app already uses: %v, %v", res, err)
 	}
 
-	_, err = call(t, w.secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: "db"})
+	err = client.Delete[*argonv1.Secret](w.t.Context(), w.client, "db")
 	wantError(t, err, connect.CodeFailedPrecondition, "used by app app")
 	_, err = call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "app", Spec: specWithSecrets()})
 	w.must(err)
-	_, err = call(t, w.secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: "db"})
+	err = client.Delete[*argonv1.Secret](w.t.Context(), w.client, "db")
 	w.must(err)
 	_, err = call(t, w.apps.RollBackApp, &argonv1.RollBackAppRequest{Name: "app"})
 	wantError(t, err, connect.CodeNotFound, `secret "db" does not exist`)
@@ -125,7 +126,7 @@ func TestSecret(t *testing.T) {
 func TestInvalidSecretRefs(t *testing.T) {
 	w := newFixture(t)
 	withKeys(w)
-	_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "key", Value: []byte("x")})
+	_, err := w.setSecret("key", "x")
 	w.must(err)
 	for _, tt := range []struct {
 		uses []*argonv1.SecretRef
@@ -144,10 +145,10 @@ func TestInvalidSecretRefs(t *testing.T) {
 		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(tt.uses...)})
 		wantError(t, err, tt.code, tt.want)
 	}
-	for value, want := range map[string]string{"": "want 1 byte to", string(make([]byte, secrets.MaxSecret+1)): "want 1 byte to"} {
-		_, err := call(t, w.secrets.SetSecret, &argonv1.SetSecretRequest{Name: "key", Value: []byte(value)})
-		wantError(t, err, connect.CodeInvalidArgument, want)
-	}
+	_, err = w.setSecret("key", string(make([]byte, secrets.MaxSecret+1)))
+	wantError(t, err, connect.CodeInvalidArgument, "larger than 64 KiB")
+	_, err = createResource[*argonv1.Secret](w, "blank", &argonv1.SecretSpec{})
+	wantError(t, err, connect.CodeInvalidArgument, "value is required")
 }
 
 // Only servers may fetch an encryption key. A crafted key ID cannot be used to read some other
@@ -179,4 +180,13 @@ func TestSecretKeyIsForServers(t *testing.T) {
 	}
 	_, err = secrets.Service{Env: api.local.Env()}.FetchSecretKey(t.Context(), &argonv1.FetchSecretKeyRequest{Id: "../lock"})
 	wantError(t, err, connect.CodeNotFound, "no secret encryption key")
+}
+
+// setSecret creates or updates a secret.
+func (w *fixture) setSecret(name, value string) (*argonv1.Secret, error) {
+	spec := &argonv1.SecretSpec{Value: []byte(value)}
+	if s, err := createResource[*argonv1.Secret](w, name, spec); connect.CodeOf(err) != connect.CodeAlreadyExists {
+		return s, err
+	}
+	return updateSpec[*argonv1.Secret](w, name, 0, spec)
 }

@@ -7,20 +7,20 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 func TestStoreKeyIsProtected(t *testing.T) {
 	w := newFixture(t)
 	withKeys(w)
-	set := &argonv1.SetSecretRequest{Name: "key", Value: []byte("x")}
-	_, err := call(t, w.secrets.SetSecret, set)
+	_, err := w.setSecret("key", "x")
 	w.must(err)
 	w.must(w.store.Stores.Create(t.Context(), &argonv1.Store{Meta: &argonv1.Meta{Id: "B", Name: "big"}, Ceph: &argonv1.CephConnection{KeySecret: "key"}}))
 
-	_, err = call(t, w.secrets.SetSecret, set)
+	_, err = w.setSecret("key", "x")
 	wantError(t, err, connect.CodeFailedPrecondition, "is the key of store big")
-	_, err = call(t, w.secrets.RemoveSecret, &argonv1.RemoveSecretRequest{Name: "key"})
+	err = client.Delete[*argonv1.Secret](w.t.Context(), w.client, "key")
 	wantError(t, err, connect.CodeFailedPrecondition, "is the key of store big")
 	_, err = call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(&argonv1.SecretRef{Name: "key"})})
 	wantError(t, err, connect.CodePermissionDenied, "is the key of store big")

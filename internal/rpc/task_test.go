@@ -12,6 +12,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/auth/authz"
@@ -78,8 +79,8 @@ func (w taskFixture) createUpload(name string, size int) (*argonv1.CreateUploadR
 // asUser returns the context of a new user that has one role.
 func (w taskFixture) asUser(name, project string, role authz.Role) context.Context {
 	ctx := w.t.Context()
-	user := &argonv1.User{Meta: &argonv1.Meta{Id: name, Name: name}, Spec: &argonv1.UserSpec{Roles: []*argonv1.RoleBinding{{Project: project, Role: role}}}}
-	w.must(w.store.Txn().Create(user).Commit(ctx))
+	user := &catalogv1.User{Meta: &argonv1.Meta{Id: name, Name: name}, Spec: &argonv1.UserSpec{Roles: []*argonv1.RoleBinding{{Project: project, Role: role}}}}
+	w.must(w.store.Txn().CreateUnchecked(user).Commit(ctx))
 	w.must(w.store.Clients.Create(ctx, &argonv1.ClientCertificate{Serial: name, Client: name, UserId: name}))
 	w.must(w.view.Sync(ctx))
 	return resource.WithCaller(ctx, resource.Caller{Kind: resource.Client, ID: name, Serial: name})

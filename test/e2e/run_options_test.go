@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -17,7 +18,8 @@ func TestRunOptions(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 1, Netns: true})
 	s := c.S(1)
 	for name, value := range map[string]string{"script": "#!/bin/sh\necho ran\n", "empty": ""} {
-		_, err := c.API(s).Secrets.SetSecret(t.Context(), &argonv1.SetSecretRequest{Name: name, Value: []byte(value), AllowEmpty: true})
+		secret := &argonv1.Secret{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.SecretSpec{Value: []byte(value)}}
+		_, _, err := client.Create(t.Context(), c.API(s), secret)
 		must(t, err)
 	}
 	image := parityCase{name: "idle", script: "cat"}.archive(t, parityBase(t))

@@ -59,17 +59,22 @@ func TestOldDataCarriesOver(t *testing.T) {
 	install(t, binaryAt(t, carryOverFrom), path)
 	c := newBackupCluster(t, devcluster.Options{Servers: 3, Netns: true, Binary: path})
 	startCounter(t, c.Cluster, "2")
-	c.do("project create shop")
+	c.do("project create shop --cpus 3")
+	c.do("secret set token --file", c.target.KeyFile)
 	c.do("device-pool create gpu --pci 10de:2204 --grant shop")
 	c.do("group create staff --oidc-group engineering")
 	c.do("role grant editor --group staff --project shop")
+	c.do("user create alice --no-password --group staff")
+	c.do("user set alice --disabled") // A recovery disables all users.
 	c.do("network create back --subnet 10.77.0.0/24 --isolated")
 	c.do("firewall create ssh --network back --from label:role=web --port 22 --deny")
 	c.do("notifier create chat --webhook http://127.0.0.1:1/token --delay 1h")
 	c.do("backup policy create nightly --schedule @yearly --keep-daily 7")
 	c.do("backup policy run nightly")
 	export := func(c *backupCluster) (documents string) {
-		for _, what := range []string{"device-pool", "group", "network back", "firewall", "notifier"} {
+		for _, what := range []string{
+			"device-pool", "group", "network back", "firewall", "notifier", "project shop", "user", "secret",
+		} {
 			documents += c.do("get " + what + " -o yaml")
 		}
 		return documents
@@ -80,6 +85,7 @@ func TestOldDataCarriesOver(t *testing.T) {
 			t.Errorf("got\n%s\nwant\n%s", after, before)
 		}
 		c.contains(c.do("backup policy set nightly --keep-weekly 4"), "daily=7,weekly=4")
+		c.contains(c.do("secret set token -o yaml --file", c.target.KeyFile), "version: 1")
 		c.Running(c.s, machine)
 		w := c.Watch(port, c.s)
 		awaitCount(c.Cluster, w, 5)

@@ -108,11 +108,11 @@ test("markup in a name is shown as text", async ({ page }) => {
 /** Calls the API from a page, and reports whether the page can open a WebSocket. */
 function attempt(page: Page, options: { origin: string; token: string; project: string }) {
   return page.evaluate(async ({ origin, token, project }) => {
-    const url = `${origin}/argon.v1.AccessService/CreateProject`;
+    const url = `${origin}/argon.v1.ResourceService/CreateResource`;
     const request: RequestInit = {
       method: "POST",
       credentials: "include",
-      body: JSON.stringify({ name: project }),
+      body: JSON.stringify({ resource: { project: { meta: { name: project } } } }),
       headers: { "Content-Type": "application/json", "Argon-Session": token },
     };
     await Promise.allSettled([fetch(url, request), fetch(url, { ...request, mode: "no-cors" })]);

@@ -159,11 +159,13 @@ func (CredentialType) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_access_proto_rawDescGZIP(), []int{1}
 }
 
-// Project owns machines, apps, volumes, shares, networks, secrets and images.
+// Project owns machines, apps, volumes, shares, networks, secrets and images. It is created and deleted
+// together with its default network. Only a project that owns nothing else can be deleted.
 type Project struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	Spec          *ProjectSpec           `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Status        *ProjectStatus         `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -212,14 +214,76 @@ func (x *Project) GetSpec() *ProjectSpec {
 	return nil
 }
 
+func (x *Project) GetStatus() *ProjectStatus {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+type ProjectStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Used  *Quota                 `protobuf:"bytes,1,opt,name=used,proto3" json:"used,omitempty"`
+	// The caller's role.
+	Role          AccessRole `protobuf:"varint,2,opt,name=role,proto3,enum=argon.v1.AccessRole" json:"role,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProjectStatus) Reset() {
+	*x = ProjectStatus{}
+	mi := &file_argon_v1_access_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProjectStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProjectStatus) ProtoMessage() {}
+
+func (x *ProjectStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_access_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProjectStatus.ProtoReflect.Descriptor instead.
+func (*ProjectStatus) Descriptor() ([]byte, []int) {
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ProjectStatus) GetUsed() *Quota {
+	if x != nil {
+		return x.Used
+	}
+	return nil
+}
+
+func (x *ProjectStatus) GetRole() AccessRole {
+	if x != nil {
+		return x.Role
+	}
+	return AccessRole_ACCESS_ROLE_UNSPECIFIED
+}
+
 type ProjectSpec struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Description string                 `protobuf:"bytes,1,opt,name=description,proto3" json:"description,omitempty"`
-	Quota       *Quota                 `protobuf:"bytes,2,opt,name=quota,proto3" json:"quota,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One line of text.
+	Description string `protobuf:"bytes,1,opt,name=description,proto3" json:"description,omitempty"`
+	// Lowering a quota stops no workload.
+	Quota *Quota `protobuf:"bytes,2,opt,name=quota,proto3" json:"quota,omitempty"`
 	// The host features that the project's editors may use. Cluster admins may always use them.
 	HostAccess []HostAccess `protobuf:"varint,3,rep,packed,name=host_access,json=hostAccess,proto3,enum=argon.v1.HostAccess" json:"host_access,omitempty"`
 	// The bridged networks of the default project that this project may use for NICs and floating
-	// IPs. Requests may give names.
+	// IPs.
 	NetworkIds    []string `protobuf:"bytes,4,rep,name=network_ids,json=networkIds,proto3" json:"network_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -227,7 +291,7 @@ type ProjectSpec struct {
 
 func (x *ProjectSpec) Reset() {
 	*x = ProjectSpec{}
-	mi := &file_argon_v1_access_proto_msgTypes[1]
+	mi := &file_argon_v1_access_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -239,7 +303,7 @@ func (x *ProjectSpec) String() string {
 func (*ProjectSpec) ProtoMessage() {}
 
 func (x *ProjectSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[1]
+	mi := &file_argon_v1_access_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -252,7 +316,7 @@ func (x *ProjectSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProjectSpec.ProtoReflect.Descriptor instead.
 func (*ProjectSpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ProjectSpec) GetDescription() string {
@@ -300,7 +364,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_argon_v1_access_proto_msgTypes[2]
+	mi := &file_argon_v1_access_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -312,7 +376,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[2]
+	mi := &file_argon_v1_access_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -325,7 +389,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Quota) GetCpus() uint64 {
@@ -369,7 +433,7 @@ type RoleBinding struct {
 
 func (x *RoleBinding) Reset() {
 	*x = RoleBinding{}
-	mi := &file_argon_v1_access_proto_msgTypes[3]
+	mi := &file_argon_v1_access_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +445,7 @@ func (x *RoleBinding) String() string {
 func (*RoleBinding) ProtoMessage() {}
 
 func (x *RoleBinding) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[3]
+	mi := &file_argon_v1_access_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +458,7 @@ func (x *RoleBinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleBinding.ProtoReflect.Descriptor instead.
 func (*RoleBinding) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RoleBinding) GetRole() AccessRole {
@@ -418,25 +482,20 @@ func (x *RoleBinding) GetCluster() bool {
 	return false
 }
 
+// User is a person or a program that calls the API. The name may also contain ".", "_" and "@". Deleting a
+// user revokes the user's sessions, API tokens and client certificates.
 type User struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// A user name may also contain ".", "_" and "@".
-	Meta *Meta     `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	Spec *UserSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// An argon2id hash in PHC string format. The API never returns it.
-	PasswordHash string `protobuf:"bytes,3,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
-	TotpEnabled  bool   `protobuf:"varint,4,opt,name=totp_enabled,json=totpEnabled,proto3" json:"totp_enabled,omitempty"`
-	// The time step of the last accepted TOTP code, which prevents its reuse (RFC 6238, section 5.2).
-	TotpStep int64 `protobuf:"varint,5,opt,name=totp_step,json=totpStep,proto3" json:"totp_step,omitempty"`
-	// Set for a user who logs in through the identity provider.
-	Oidc          *OidcIdentity `protobuf:"bytes,6,opt,name=oidc,proto3" json:"oidc,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec          *UserSpec              `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Status        *UserStatus            `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_argon_v1_access_proto_msgTypes[4]
+	mi := &file_argon_v1_access_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -448,7 +507,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[4]
+	mi := &file_argon_v1_access_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -461,7 +520,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *User) GetMeta() *Meta {
@@ -478,48 +537,110 @@ func (x *User) GetSpec() *UserSpec {
 	return nil
 }
 
-func (x *User) GetPasswordHash() string {
+func (x *User) GetStatus() *UserStatus {
 	if x != nil {
-		return x.PasswordHash
+		return x.Status
 	}
-	return ""
+	return nil
 }
 
-func (x *User) GetTotpEnabled() bool {
+type UserStatus struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	HasPassword bool                   `protobuf:"varint,1,opt,name=has_password,json=hasPassword,proto3" json:"has_password,omitempty"`
+	TotpEnabled bool                   `protobuf:"varint,2,opt,name=totp_enabled,json=totpEnabled,proto3" json:"totp_enabled,omitempty"`
+	// Set for a user who logs in through the identity provider.
+	Oidc *OidcIdentity `protobuf:"bytes,3,opt,name=oidc,proto3" json:"oidc,omitempty"`
+	// All groups of the user, including the groups that are mapped from the identity provider.
+	Groups []string `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
+	// The user's highest role in each project, including the roles of the groups.
+	Roles         []*RoleBinding `protobuf:"bytes,5,rep,name=roles,proto3" json:"roles,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UserStatus) Reset() {
+	*x = UserStatus{}
+	mi := &file_argon_v1_access_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UserStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UserStatus) ProtoMessage() {}
+
+func (x *UserStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_access_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UserStatus.ProtoReflect.Descriptor instead.
+func (*UserStatus) Descriptor() ([]byte, []int) {
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *UserStatus) GetHasPassword() bool {
+	if x != nil {
+		return x.HasPassword
+	}
+	return false
+}
+
+func (x *UserStatus) GetTotpEnabled() bool {
 	if x != nil {
 		return x.TotpEnabled
 	}
 	return false
 }
 
-func (x *User) GetTotpStep() int64 {
-	if x != nil {
-		return x.TotpStep
-	}
-	return 0
-}
-
-func (x *User) GetOidc() *OidcIdentity {
+func (x *UserStatus) GetOidc() *OidcIdentity {
 	if x != nil {
 		return x.Oidc
 	}
 	return nil
 }
 
+func (x *UserStatus) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *UserStatus) GetRoles() []*RoleBinding {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
+}
+
 type UserSpec struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	DisplayName string                 `protobuf:"bytes,1,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One line of text.
+	DisplayName string `protobuf:"bytes,1,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
 	// Group names.
-	Groups        []string       `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
-	Roles         []*RoleBinding `protobuf:"bytes,3,rep,name=roles,proto3" json:"roles,omitempty"`
-	Disabled      bool           `protobuf:"varint,4,opt,name=disabled,proto3" json:"disabled,omitempty"`
+	Groups []string       `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
+	Roles  []*RoleBinding `protobuf:"bytes,3,rep,name=roles,proto3" json:"roles,omitempty"`
+	// Ends the user's sessions, and suspends the user's API tokens and certificates.
+	Disabled bool `protobuf:"varint,4,opt,name=disabled,proto3" json:"disabled,omitempty"`
+	// The first password. AuthService.SetPassword changes it.
+	Password      string `protobuf:"bytes,5,opt,name=password,proto3" json:"password,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UserSpec) Reset() {
 	*x = UserSpec{}
-	mi := &file_argon_v1_access_proto_msgTypes[5]
+	mi := &file_argon_v1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -531,7 +652,7 @@ func (x *UserSpec) String() string {
 func (*UserSpec) ProtoMessage() {}
 
 func (x *UserSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[5]
+	mi := &file_argon_v1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -544,7 +665,7 @@ func (x *UserSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserSpec.ProtoReflect.Descriptor instead.
 func (*UserSpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *UserSpec) GetDisplayName() string {
@@ -575,6 +696,13 @@ func (x *UserSpec) GetDisabled() bool {
 	return false
 }
 
+func (x *UserSpec) GetPassword() string {
+	if x != nil {
+		return x.Password
+	}
+	return ""
+}
+
 type OidcIdentity struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Issuer  string                 `protobuf:"bytes,1,opt,name=issuer,proto3" json:"issuer,omitempty"`
@@ -587,7 +715,7 @@ type OidcIdentity struct {
 
 func (x *OidcIdentity) Reset() {
 	*x = OidcIdentity{}
-	mi := &file_argon_v1_access_proto_msgTypes[6]
+	mi := &file_argon_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -599,7 +727,7 @@ func (x *OidcIdentity) String() string {
 func (*OidcIdentity) ProtoMessage() {}
 
 func (x *OidcIdentity) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[6]
+	mi := &file_argon_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -612,7 +740,7 @@ func (x *OidcIdentity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OidcIdentity.ProtoReflect.Descriptor instead.
 func (*OidcIdentity) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *OidcIdentity) GetIssuer() string {
@@ -648,7 +776,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_argon_v1_access_proto_msgTypes[7]
+	mi := &file_argon_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -660,7 +788,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[7]
+	mi := &file_argon_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -673,7 +801,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Group) GetMeta() *Meta {
@@ -707,7 +835,7 @@ type GroupStatus struct {
 
 func (x *GroupStatus) Reset() {
 	*x = GroupStatus{}
-	mi := &file_argon_v1_access_proto_msgTypes[8]
+	mi := &file_argon_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -719,7 +847,7 @@ func (x *GroupStatus) String() string {
 func (*GroupStatus) ProtoMessage() {}
 
 func (x *GroupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[8]
+	mi := &file_argon_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -732,7 +860,7 @@ func (x *GroupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupStatus.ProtoReflect.Descriptor instead.
 func (*GroupStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GroupStatus) GetMembers() []string {
@@ -755,7 +883,7 @@ type GroupSpec struct {
 
 func (x *GroupSpec) Reset() {
 	*x = GroupSpec{}
-	mi := &file_argon_v1_access_proto_msgTypes[9]
+	mi := &file_argon_v1_access_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +895,7 @@ func (x *GroupSpec) String() string {
 func (*GroupSpec) ProtoMessage() {}
 
 func (x *GroupSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[9]
+	mi := &file_argon_v1_access_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +908,7 @@ func (x *GroupSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSpec.ProtoReflect.Descriptor instead.
 func (*GroupSpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GroupSpec) GetDescription() string {
@@ -828,7 +956,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_argon_v1_access_proto_msgTypes[10]
+	mi := &file_argon_v1_access_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +968,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_access_proto_msgTypes[10]
+	mi := &file_argon_v1_access_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +981,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Credential) GetMeta() *Meta {
@@ -923,14 +1051,20 @@ var File_argon_v1_access_proto protoreflect.FileDescriptor
 
 const file_argon_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/access.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"X\n" +
+	"\x15argon/v1/access.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa4\x01\n" +
 	"\aProject\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
-	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProjectSpecR\x04spec\"\xbf\x01\n" +
-	"\vProjectSpec\x12 \n" +
-	"\vdescription\x18\x01 \x01(\tR\vdescription\x12%\n" +
-	"\x05quota\x18\x02 \x01(\v2\x0f.argon.v1.QuotaR\x05quota\x125\n" +
-	"\vhost_access\x18\x03 \x03(\x0e2\x14.argon.v1.HostAccessR\n" +
+	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProjectSpecR\x04spec\x12/\n" +
+	"\x06status\x18\x03 \x01(\v2\x17.argon.v1.ProjectStatusR\x06status:\x19\x92\xb5\x18\x15\n" +
+	"\aproject\x12\x048\x04@\x01\x1a\x048\x02@\x04\"^\n" +
+	"\rProjectStatus\x12#\n" +
+	"\x04used\x18\x01 \x01(\v2\x0f.argon.v1.QuotaR\x04used\x12(\n" +
+	"\x04role\x18\x02 \x01(\x0e2\x14.argon.v1.AccessRoleR\x04role\"\xe3\x01\n" +
+	"\vProjectSpec\x125\n" +
+	"\vdescription\x18\x01 \x01(\tB\x13\xbaH\x10r\x0e(\x80\x022\t^\\P{Cc}*$R\vdescription\x12%\n" +
+	"\x05quota\x18\x02 \x01(\v2\x0f.argon.v1.QuotaR\x05quota\x12D\n" +
+	"\vhost_access\x18\x03 \x03(\x0e2\x14.argon.v1.HostAccessB\r\xbaH\n" +
+	"\x92\x01\a\"\x05\x82\x01\x02 \x00R\n" +
 	"hostAccess\x120\n" +
 	"\vnetwork_ids\x18\x04 \x03(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\anetwork\x18\x01R\n" +
@@ -948,20 +1082,26 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\x04role\x18\x01 \x01(\x0e2\x14.argon.v1.AccessRoleR\x04role\x12)\n" +
 	"\aproject\x18\x02 \x01(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\aproject\x10\x01R\aproject\x12\x18\n" +
-	"\acluster\x18\x03 \x01(\bR\acluster\"\xe8\x01\n" +
+	"\acluster\x18\x03 \x01(\bR\acluster\"\x98\x01\n" +
 	"\x04User\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12&\n" +
-	"\x04spec\x18\x02 \x01(\v2\x12.argon.v1.UserSpecR\x04spec\x12(\n" +
-	"\rpassword_hash\x18\x03 \x01(\tB\x03\x80\x01\x01R\fpasswordHash\x12!\n" +
-	"\ftotp_enabled\x18\x04 \x01(\bR\vtotpEnabled\x12\x1b\n" +
-	"\ttotp_step\x18\x05 \x01(\x03R\btotpStep\x12*\n" +
-	"\x04oidc\x18\x06 \x01(\v2\x16.argon.v1.OidcIdentityR\x04oidc\"\x9d\x01\n" +
-	"\bUserSpec\x12!\n" +
-	"\fdisplay_name\x18\x01 \x01(\tR\vdisplayName\x12%\n" +
+	"\x04spec\x18\x02 \x01(\v2\x12.argon.v1.UserSpecR\x04spec\x12,\n" +
+	"\x06status\x18\x03 \x01(\v2\x14.argon.v1.UserStatusR\x06status:\x16\x92\xb5\x18\x12\n" +
+	"\x04user\x12\x048\x02@\x04\x1a\x048\x02@\x04\"\xc3\x01\n" +
+	"\n" +
+	"UserStatus\x12!\n" +
+	"\fhas_password\x18\x01 \x01(\bR\vhasPassword\x12!\n" +
+	"\ftotp_enabled\x18\x02 \x01(\bR\vtotpEnabled\x12*\n" +
+	"\x04oidc\x18\x03 \x01(\v2\x16.argon.v1.OidcIdentityR\x04oidc\x12\x16\n" +
+	"\x06groups\x18\x04 \x03(\tR\x06groups\x12+\n" +
+	"\x05roles\x18\x05 \x03(\v2\x15.argon.v1.RoleBindingR\x05roles\"\xd7\x01\n" +
+	"\bUserSpec\x126\n" +
+	"\fdisplay_name\x18\x01 \x01(\tB\x13\xbaH\x10r\x0e(\x80\x022\t^\\P{Cc}*$R\vdisplayName\x12%\n" +
 	"\x06groups\x18\x02 \x03(\tB\r\x9a\xb5\x18\t\n" +
 	"\x05group\x10\x01R\x06groups\x12+\n" +
 	"\x05roles\x18\x03 \x03(\v2\x15.argon.v1.RoleBindingR\x05roles\x12\x1a\n" +
-	"\bdisabled\x18\x04 \x01(\bR\bdisabled\"X\n" +
+	"\bdisabled\x18\x04 \x01(\bR\bdisabled\x12#\n" +
+	"\bpassword\x18\x05 \x01(\tB\a\xb0\xb5\x18\x01\x80\x01\x01R\bpassword\"X\n" +
 	"\fOidcIdentity\x12\x16\n" +
 	"\x06issuer\x18\x01 \x01(\tR\x06issuer\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\tR\asubject\x12\x16\n" +
@@ -1021,48 +1161,55 @@ func file_argon_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_argon_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_argon_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_argon_v1_access_proto_goTypes = []any{
 	(HostAccess)(0),               // 0: argon.v1.HostAccess
 	(CredentialType)(0),           // 1: argon.v1.CredentialType
 	(*Project)(nil),               // 2: argon.v1.Project
-	(*ProjectSpec)(nil),           // 3: argon.v1.ProjectSpec
-	(*Quota)(nil),                 // 4: argon.v1.Quota
-	(*RoleBinding)(nil),           // 5: argon.v1.RoleBinding
-	(*User)(nil),                  // 6: argon.v1.User
-	(*UserSpec)(nil),              // 7: argon.v1.UserSpec
-	(*OidcIdentity)(nil),          // 8: argon.v1.OidcIdentity
-	(*Group)(nil),                 // 9: argon.v1.Group
-	(*GroupStatus)(nil),           // 10: argon.v1.GroupStatus
-	(*GroupSpec)(nil),             // 11: argon.v1.GroupSpec
-	(*Credential)(nil),            // 12: argon.v1.Credential
-	(*Meta)(nil),                  // 13: argon.v1.Meta
-	(AccessRole)(0),               // 14: argon.v1.AccessRole
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*ProjectStatus)(nil),         // 3: argon.v1.ProjectStatus
+	(*ProjectSpec)(nil),           // 4: argon.v1.ProjectSpec
+	(*Quota)(nil),                 // 5: argon.v1.Quota
+	(*RoleBinding)(nil),           // 6: argon.v1.RoleBinding
+	(*User)(nil),                  // 7: argon.v1.User
+	(*UserStatus)(nil),            // 8: argon.v1.UserStatus
+	(*UserSpec)(nil),              // 9: argon.v1.UserSpec
+	(*OidcIdentity)(nil),          // 10: argon.v1.OidcIdentity
+	(*Group)(nil),                 // 11: argon.v1.Group
+	(*GroupStatus)(nil),           // 12: argon.v1.GroupStatus
+	(*GroupSpec)(nil),             // 13: argon.v1.GroupSpec
+	(*Credential)(nil),            // 14: argon.v1.Credential
+	(*Meta)(nil),                  // 15: argon.v1.Meta
+	(AccessRole)(0),               // 16: argon.v1.AccessRole
+	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
 }
 var file_argon_v1_access_proto_depIdxs = []int32{
-	13, // 0: argon.v1.Project.meta:type_name -> argon.v1.Meta
-	3,  // 1: argon.v1.Project.spec:type_name -> argon.v1.ProjectSpec
-	4,  // 2: argon.v1.ProjectSpec.quota:type_name -> argon.v1.Quota
-	0,  // 3: argon.v1.ProjectSpec.host_access:type_name -> argon.v1.HostAccess
-	14, // 4: argon.v1.RoleBinding.role:type_name -> argon.v1.AccessRole
-	13, // 5: argon.v1.User.meta:type_name -> argon.v1.Meta
-	7,  // 6: argon.v1.User.spec:type_name -> argon.v1.UserSpec
-	8,  // 7: argon.v1.User.oidc:type_name -> argon.v1.OidcIdentity
-	5,  // 8: argon.v1.UserSpec.roles:type_name -> argon.v1.RoleBinding
-	13, // 9: argon.v1.Group.meta:type_name -> argon.v1.Meta
-	11, // 10: argon.v1.Group.spec:type_name -> argon.v1.GroupSpec
-	10, // 11: argon.v1.Group.status:type_name -> argon.v1.GroupStatus
-	5,  // 12: argon.v1.GroupSpec.roles:type_name -> argon.v1.RoleBinding
-	13, // 13: argon.v1.Credential.meta:type_name -> argon.v1.Meta
-	1,  // 14: argon.v1.Credential.type:type_name -> argon.v1.CredentialType
-	15, // 15: argon.v1.Credential.expires:type_name -> google.protobuf.Timestamp
-	15, // 16: argon.v1.Credential.session_expires:type_name -> google.protobuf.Timestamp
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	15, // 0: argon.v1.Project.meta:type_name -> argon.v1.Meta
+	4,  // 1: argon.v1.Project.spec:type_name -> argon.v1.ProjectSpec
+	3,  // 2: argon.v1.Project.status:type_name -> argon.v1.ProjectStatus
+	5,  // 3: argon.v1.ProjectStatus.used:type_name -> argon.v1.Quota
+	16, // 4: argon.v1.ProjectStatus.role:type_name -> argon.v1.AccessRole
+	5,  // 5: argon.v1.ProjectSpec.quota:type_name -> argon.v1.Quota
+	0,  // 6: argon.v1.ProjectSpec.host_access:type_name -> argon.v1.HostAccess
+	16, // 7: argon.v1.RoleBinding.role:type_name -> argon.v1.AccessRole
+	15, // 8: argon.v1.User.meta:type_name -> argon.v1.Meta
+	9,  // 9: argon.v1.User.spec:type_name -> argon.v1.UserSpec
+	8,  // 10: argon.v1.User.status:type_name -> argon.v1.UserStatus
+	10, // 11: argon.v1.UserStatus.oidc:type_name -> argon.v1.OidcIdentity
+	6,  // 12: argon.v1.UserStatus.roles:type_name -> argon.v1.RoleBinding
+	6,  // 13: argon.v1.UserSpec.roles:type_name -> argon.v1.RoleBinding
+	15, // 14: argon.v1.Group.meta:type_name -> argon.v1.Meta
+	13, // 15: argon.v1.Group.spec:type_name -> argon.v1.GroupSpec
+	12, // 16: argon.v1.Group.status:type_name -> argon.v1.GroupStatus
+	6,  // 17: argon.v1.GroupSpec.roles:type_name -> argon.v1.RoleBinding
+	15, // 18: argon.v1.Credential.meta:type_name -> argon.v1.Meta
+	1,  // 19: argon.v1.Credential.type:type_name -> argon.v1.CredentialType
+	17, // 20: argon.v1.Credential.expires:type_name -> google.protobuf.Timestamp
+	17, // 21: argon.v1.Credential.session_expires:type_name -> google.protobuf.Timestamp
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_access_proto_init() }
@@ -1073,14 +1220,14 @@ func file_argon_v1_access_proto_init() {
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_rules_proto_init()
-	file_argon_v1_access_proto_msgTypes[2].OneofWrappers = []any{}
+	file_argon_v1_access_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_access_proto_rawDesc), len(file_argon_v1_access_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   11,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

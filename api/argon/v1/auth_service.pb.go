@@ -371,7 +371,7 @@ type LoginResponse struct {
 	// The bearer token of the session. Empty if totp_required or pending is set.
 	Token   string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	Expires *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expires,proto3" json:"expires,omitempty"`
-	User    *UserView              `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	User    *User                  `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
 	// The password is correct. Repeat the call with a TOTP code.
 	TotpRequired bool `protobuf:"varint,4,opt,name=totp_required,json=totpRequired,proto3" json:"totp_required,omitempty"`
 	// The user has not approved the device login yet. Repeat the call.
@@ -426,7 +426,7 @@ func (x *LoginResponse) GetExpires() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *LoginResponse) GetUser() *UserView {
+func (x *LoginResponse) GetUser() *User {
 	if x != nil {
 		return x.User
 	}
@@ -776,7 +776,7 @@ func (*WhoAmIRequest) Descriptor() ([]byte, []int) {
 type WhoAmIResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Unset on the admin socket.
-	User        *UserView  `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	User        *User      `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	ClusterRole AccessRole `protobuf:"varint,2,opt,name=cluster_role,json=clusterRole,proto3,enum=argon.v1.AccessRole" json:"cluster_role,omitempty"`
 	// Every project in which the caller has a role.
 	Projects []*RoleBinding `protobuf:"bytes,3,rep,name=projects,proto3" json:"projects,omitempty"`
@@ -816,7 +816,7 @@ func (*WhoAmIResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_auth_service_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *WhoAmIResponse) GetUser() *UserView {
+func (x *WhoAmIResponse) GetUser() *User {
 	if x != nil {
 		return x.User
 	}
@@ -1587,7 +1587,7 @@ var File_argon_v1_auth_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_auth_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1bargon/v1/auth_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x1dargon/v1/access_service.proto\x1a\x19argon/v1/permission.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x18\n" +
+	"\x1bargon/v1/auth_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x19argon/v1/permission.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x18\n" +
 	"\x16GetLoginOptionsRequest\"~\n" +
 	"\x17GetLoginOptionsResponse\x12!\n" +
 	"\fcluster_name\x18\x01 \x01(\tR\vclusterName\x12\x12\n" +
@@ -1609,11 +1609,11 @@ const file_argon_v1_auth_service_proto_rawDesc = "" +
 	"\vdevice_code\x18\x04 \x01(\tB\x03\x80\x01\x01H\x00R\n" +
 	"deviceCode\x12\x18\n" +
 	"\abrowser\x18\x05 \x01(\bR\abrowserB\b\n" +
-	"\x06method\"\xe1\x01\n" +
+	"\x06method\"\xdd\x01\n" +
 	"\rLoginResponse\x12\x19\n" +
 	"\x05token\x18\x01 \x01(\tB\x03\x80\x01\x01R\x05token\x124\n" +
-	"\aexpires\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12&\n" +
-	"\x04user\x18\x03 \x01(\v2\x12.argon.v1.UserViewR\x04user\x12#\n" +
+	"\aexpires\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12\"\n" +
+	"\x04user\x18\x03 \x01(\v2\x0e.argon.v1.UserR\x04user\x12#\n" +
 	"\rtotp_required\x18\x04 \x01(\bR\ftotpRequired\x12\x18\n" +
 	"\apending\x18\x05 \x01(\bR\apending\x12\x18\n" +
 	"\aservers\x18\x06 \x03(\tR\aservers\":\n" +
@@ -1632,9 +1632,9 @@ const file_argon_v1_auth_service_proto_rawDesc = "" +
 	"\aexpires\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\"\x0f\n" +
 	"\rLogoutRequest\"\x10\n" +
 	"\x0eLogoutResponse\"\x0f\n" +
-	"\rWhoAmIRequest\"\xda\x01\n" +
-	"\x0eWhoAmIResponse\x12&\n" +
-	"\x04user\x18\x01 \x01(\v2\x12.argon.v1.UserViewR\x04user\x127\n" +
+	"\rWhoAmIRequest\"\xd6\x01\n" +
+	"\x0eWhoAmIResponse\x12\"\n" +
+	"\x04user\x18\x01 \x01(\v2\x0e.argon.v1.UserR\x04user\x127\n" +
 	"\fcluster_role\x18\x02 \x01(\x0e2\x14.argon.v1.AccessRoleR\vclusterRole\x121\n" +
 	"\bprojects\x18\x03 \x03(\v2\x15.argon.v1.RoleBindingR\bprojects\x124\n" +
 	"\n" +
@@ -1758,7 +1758,7 @@ var file_argon_v1_auth_service_proto_goTypes = []any{
 	(*SetTotpRequest)(nil),           // 26: argon.v1.SetTotpRequest
 	(*SetTotpResponse)(nil),          // 27: argon.v1.SetTotpResponse
 	(*timestamppb.Timestamp)(nil),    // 28: google.protobuf.Timestamp
-	(*UserView)(nil),                 // 29: argon.v1.UserView
+	(*User)(nil),                     // 29: argon.v1.User
 	(AccessRole)(0),                  // 30: argon.v1.AccessRole
 	(*RoleBinding)(nil),              // 31: argon.v1.RoleBinding
 	(*Credential)(nil),               // 32: argon.v1.Credential
@@ -1769,9 +1769,9 @@ var file_argon_v1_auth_service_proto_depIdxs = []int32{
 	2,  // 0: argon.v1.LoginRequest.password:type_name -> argon.v1.PasswordLogin
 	3,  // 1: argon.v1.LoginRequest.oidc:type_name -> argon.v1.OidcLogin
 	28, // 2: argon.v1.LoginResponse.expires:type_name -> google.protobuf.Timestamp
-	29, // 3: argon.v1.LoginResponse.user:type_name -> argon.v1.UserView
+	29, // 3: argon.v1.LoginResponse.user:type_name -> argon.v1.User
 	28, // 4: argon.v1.BeginDeviceLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	29, // 5: argon.v1.WhoAmIResponse.user:type_name -> argon.v1.UserView
+	29, // 5: argon.v1.WhoAmIResponse.user:type_name -> argon.v1.User
 	30, // 6: argon.v1.WhoAmIResponse.cluster_role:type_name -> argon.v1.AccessRole
 	31, // 7: argon.v1.WhoAmIResponse.projects:type_name -> argon.v1.RoleBinding
 	32, // 8: argon.v1.WhoAmIResponse.credential:type_name -> argon.v1.Credential
@@ -1819,7 +1819,6 @@ func file_argon_v1_auth_service_proto_init() {
 		return
 	}
 	file_argon_v1_access_proto_init()
-	file_argon_v1_access_service_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_auth_service_proto_msgTypes[4].OneofWrappers = []any{
 		(*LoginRequest_Password)(nil),

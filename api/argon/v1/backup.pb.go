@@ -9,6 +9,7 @@
 package argonv1
 
 import (
+	_ "buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -202,21 +203,14 @@ func (BackupJobState) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_backup_proto_rawDescGZIP(), []int{2}
 }
 
-// BackupTarget is a backup repository outside the cluster. Its credentials and its recovery key are
-// stored as internal secrets.
+// BackupTarget is a backup repository outside the cluster. Creating a target opens the repository, or creates
+// one if the location has none. Deleting a target deletes the cluster's copy of the recovery key, and keeps the
+// repository. Only a cluster admin sees the location and the status.
 type BackupTarget struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Meta  *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	Spec  *BackupTargetSpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// Identifies the recovery key without revealing it.
-	KeyFingerprint string `protobuf:"bytes,3,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"`
-	// When the schedules last fired.
-	VerifyScheduled *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=verify_scheduled,json=verifyScheduled,proto3" json:"verify_scheduled,omitempty"`
-	PruneScheduled  *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=prune_scheduled,json=pruneScheduled,proto3" json:"prune_scheduled,omitempty"`
-	// The backups in which verification has found damage.
-	DamagedBackupIds []string `protobuf:"bytes,6,rep,name=damaged_backup_ids,json=damagedBackupIds,proto3" json:"damaged_backup_ids,omitempty"`
-	// The size of all chunks after the last prune.
-	StoredBytes   uint64 `protobuf:"varint,7,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec          *BackupTargetSpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Status        *BackupTargetStatus    `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -265,35 +259,70 @@ func (x *BackupTarget) GetSpec() *BackupTargetSpec {
 	return nil
 }
 
-func (x *BackupTarget) GetKeyFingerprint() string {
+func (x *BackupTarget) GetStatus() *BackupTargetStatus {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+type BackupTargetStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Identifies the recovery key without revealing it.
+	KeyFingerprint string `protobuf:"bytes,1,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"`
+	// The backups in which verification has found damage.
+	DamagedBackupIds []string `protobuf:"bytes,2,rep,name=damaged_backup_ids,json=damagedBackupIds,proto3" json:"damaged_backup_ids,omitempty"`
+	// The size of all chunks after the last prune.
+	StoredBytes   uint64 `protobuf:"varint,3,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupTargetStatus) Reset() {
+	*x = BackupTargetStatus{}
+	mi := &file_argon_v1_backup_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupTargetStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupTargetStatus) ProtoMessage() {}
+
+func (x *BackupTargetStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_backup_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupTargetStatus.ProtoReflect.Descriptor instead.
+func (*BackupTargetStatus) Descriptor() ([]byte, []int) {
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *BackupTargetStatus) GetKeyFingerprint() string {
 	if x != nil {
 		return x.KeyFingerprint
 	}
 	return ""
 }
 
-func (x *BackupTarget) GetVerifyScheduled() *timestamppb.Timestamp {
-	if x != nil {
-		return x.VerifyScheduled
-	}
-	return nil
-}
-
-func (x *BackupTarget) GetPruneScheduled() *timestamppb.Timestamp {
-	if x != nil {
-		return x.PruneScheduled
-	}
-	return nil
-}
-
-func (x *BackupTarget) GetDamagedBackupIds() []string {
+func (x *BackupTargetStatus) GetDamagedBackupIds() []string {
 	if x != nil {
 		return x.DamagedBackupIds
 	}
 	return nil
 }
 
-func (x *BackupTarget) GetStoredBytes() uint64 {
+func (x *BackupTargetStatus) GetStoredBytes() uint64 {
 	if x != nil {
 		return x.StoredBytes
 	}
@@ -303,7 +332,7 @@ func (x *BackupTarget) GetStoredBytes() uint64 {
 type BackupTargetSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// s3://BUCKET/PREFIX, sftp://USER@HOST[:PORT]/PATH, or the absolute path of a directory that is
-	// mounted on every server with the vote role.
+	// mounted on every server with the vote role. A new location must hold a repository with the same key.
 	Url string `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
 	// The URL of the S3 server. If empty, Amazon S3 is used.
 	Endpoint string `protobuf:"bytes,2,opt,name=endpoint,proto3" json:"endpoint,omitempty"`
@@ -327,13 +356,24 @@ type BackupTargetSpec struct {
 	// Cron expressions in UTC, or "never". The defaults are weekly and daily.
 	VerifySchedule string `protobuf:"bytes,12,opt,name=verify_schedule,json=verifySchedule,proto3" json:"verify_schedule,omitempty"`
 	PruneSchedule  string `protobuf:"bytes,13,opt,name=prune_schedule,json=pruneSchedule,proto3" json:"prune_schedule,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// For S3: ACCESS_KEY:SECRET_KEY, or lines that set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+	// For SFTP: a private key or a password. A change of the location must repeat them.
+	Credentials string `protobuf:"bytes,14,opt,name=credentials,proto3" json:"credentials,omitempty"`
+	// The name of a secret in the default project from which the credentials are copied.
+	CredentialsSecret string `protobuf:"bytes,15,opt,name=credentials_secret,json=credentialsSecret,proto3" json:"credentials_secret,omitempty"`
+	// The key that encrypts the repository. It is required at the creation, and cannot be changed.
+	RecoveryKey string `protobuf:"bytes,16,opt,name=recovery_key,json=recoveryKey,proto3" json:"recovery_key,omitempty"`
+	// The name of a secret in the default project from which the recovery key is copied.
+	RecoveryKeySecret string `protobuf:"bytes,17,opt,name=recovery_key_secret,json=recoveryKeySecret,proto3" json:"recovery_key_secret,omitempty"`
+	// Fail instead of creating a repository.
+	Existing      bool `protobuf:"varint,18,opt,name=existing,proto3" json:"existing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BackupTargetSpec) Reset() {
 	*x = BackupTargetSpec{}
-	mi := &file_argon_v1_backup_proto_msgTypes[1]
+	mi := &file_argon_v1_backup_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -345,7 +385,7 @@ func (x *BackupTargetSpec) String() string {
 func (*BackupTargetSpec) ProtoMessage() {}
 
 func (x *BackupTargetSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[1]
+	mi := &file_argon_v1_backup_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -358,7 +398,7 @@ func (x *BackupTargetSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupTargetSpec.ProtoReflect.Descriptor instead.
 func (*BackupTargetSpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *BackupTargetSpec) GetUrl() string {
@@ -452,6 +492,41 @@ func (x *BackupTargetSpec) GetPruneSchedule() string {
 	return ""
 }
 
+func (x *BackupTargetSpec) GetCredentials() string {
+	if x != nil {
+		return x.Credentials
+	}
+	return ""
+}
+
+func (x *BackupTargetSpec) GetCredentialsSecret() string {
+	if x != nil {
+		return x.CredentialsSecret
+	}
+	return ""
+}
+
+func (x *BackupTargetSpec) GetRecoveryKey() string {
+	if x != nil {
+		return x.RecoveryKey
+	}
+	return ""
+}
+
+func (x *BackupTargetSpec) GetRecoveryKeySecret() string {
+	if x != nil {
+		return x.RecoveryKeySecret
+	}
+	return ""
+}
+
+func (x *BackupTargetSpec) GetExisting() bool {
+	if x != nil {
+		return x.Existing
+	}
+	return false
+}
+
 // BackupPolicy backs up the selected workloads, and the cluster's configuration, on a schedule.
 // New retention rules take effect at the next backup or prune. Deleting a policy keeps its backups.
 type BackupPolicy struct {
@@ -465,7 +540,7 @@ type BackupPolicy struct {
 
 func (x *BackupPolicy) Reset() {
 	*x = BackupPolicy{}
-	mi := &file_argon_v1_backup_proto_msgTypes[2]
+	mi := &file_argon_v1_backup_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -477,7 +552,7 @@ func (x *BackupPolicy) String() string {
 func (*BackupPolicy) ProtoMessage() {}
 
 func (x *BackupPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[2]
+	mi := &file_argon_v1_backup_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -490,7 +565,7 @@ func (x *BackupPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPolicy.ProtoReflect.Descriptor instead.
 func (*BackupPolicy) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *BackupPolicy) GetMeta() *Meta {
@@ -526,7 +601,7 @@ type BackupPolicyStatus struct {
 
 func (x *BackupPolicyStatus) Reset() {
 	*x = BackupPolicyStatus{}
-	mi := &file_argon_v1_backup_proto_msgTypes[3]
+	mi := &file_argon_v1_backup_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -538,7 +613,7 @@ func (x *BackupPolicyStatus) String() string {
 func (*BackupPolicyStatus) ProtoMessage() {}
 
 func (x *BackupPolicyStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[3]
+	mi := &file_argon_v1_backup_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -551,7 +626,7 @@ func (x *BackupPolicyStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPolicyStatus.ProtoReflect.Descriptor instead.
 func (*BackupPolicyStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *BackupPolicyStatus) GetSubjects() []*BackupCoverage {
@@ -581,7 +656,7 @@ type BackupCoverage struct {
 
 func (x *BackupCoverage) Reset() {
 	*x = BackupCoverage{}
-	mi := &file_argon_v1_backup_proto_msgTypes[4]
+	mi := &file_argon_v1_backup_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -593,7 +668,7 @@ func (x *BackupCoverage) String() string {
 func (*BackupCoverage) ProtoMessage() {}
 
 func (x *BackupCoverage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[4]
+	mi := &file_argon_v1_backup_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -606,7 +681,7 @@ func (x *BackupCoverage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupCoverage.ProtoReflect.Descriptor instead.
 func (*BackupCoverage) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BackupCoverage) GetSubject() *BackupSubject {
@@ -656,7 +731,7 @@ type BackupPolicySpec struct {
 
 func (x *BackupPolicySpec) Reset() {
 	*x = BackupPolicySpec{}
-	mi := &file_argon_v1_backup_proto_msgTypes[5]
+	mi := &file_argon_v1_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +743,7 @@ func (x *BackupPolicySpec) String() string {
 func (*BackupPolicySpec) ProtoMessage() {}
 
 func (x *BackupPolicySpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[5]
+	mi := &file_argon_v1_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +756,7 @@ func (x *BackupPolicySpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPolicySpec.ProtoReflect.Descriptor instead.
 func (*BackupPolicySpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BackupPolicySpec) GetTarget() string {
@@ -763,7 +838,7 @@ type BackupRetention struct {
 
 func (x *BackupRetention) Reset() {
 	*x = BackupRetention{}
-	mi := &file_argon_v1_backup_proto_msgTypes[6]
+	mi := &file_argon_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -775,7 +850,7 @@ func (x *BackupRetention) String() string {
 func (*BackupRetention) ProtoMessage() {}
 
 func (x *BackupRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[6]
+	mi := &file_argon_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -788,7 +863,7 @@ func (x *BackupRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRetention.ProtoReflect.Descriptor instead.
 func (*BackupRetention) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *BackupRetention) GetLast() uint32 {
@@ -848,7 +923,7 @@ type BackupSubject struct {
 
 func (x *BackupSubject) Reset() {
 	*x = BackupSubject{}
-	mi := &file_argon_v1_backup_proto_msgTypes[7]
+	mi := &file_argon_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -860,7 +935,7 @@ func (x *BackupSubject) String() string {
 func (*BackupSubject) ProtoMessage() {}
 
 func (x *BackupSubject) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[7]
+	mi := &file_argon_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -873,7 +948,7 @@ func (x *BackupSubject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSubject.ProtoReflect.Descriptor instead.
 func (*BackupSubject) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *BackupSubject) GetKind() string {
@@ -938,7 +1013,7 @@ type Backup struct {
 
 func (x *Backup) Reset() {
 	*x = Backup{}
-	mi := &file_argon_v1_backup_proto_msgTypes[8]
+	mi := &file_argon_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +1025,7 @@ func (x *Backup) String() string {
 func (*Backup) ProtoMessage() {}
 
 func (x *Backup) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[8]
+	mi := &file_argon_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +1038,7 @@ func (x *Backup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backup.ProtoReflect.Descriptor instead.
 func (*Backup) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Backup) GetId() string {
@@ -1117,7 +1192,7 @@ type BackupItem struct {
 
 func (x *BackupItem) Reset() {
 	*x = BackupItem{}
-	mi := &file_argon_v1_backup_proto_msgTypes[9]
+	mi := &file_argon_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1204,7 @@ func (x *BackupItem) String() string {
 func (*BackupItem) ProtoMessage() {}
 
 func (x *BackupItem) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[9]
+	mi := &file_argon_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1217,7 @@ func (x *BackupItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupItem.ProtoReflect.Descriptor instead.
 func (*BackupItem) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BackupItem) GetType() BackupItemType {
@@ -1249,7 +1324,7 @@ type BackupJob struct {
 
 func (x *BackupJob) Reset() {
 	*x = BackupJob{}
-	mi := &file_argon_v1_backup_proto_msgTypes[10]
+	mi := &file_argon_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1261,7 +1336,7 @@ func (x *BackupJob) String() string {
 func (*BackupJob) ProtoMessage() {}
 
 func (x *BackupJob) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[10]
+	mi := &file_argon_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1274,7 +1349,7 @@ func (x *BackupJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupJob.ProtoReflect.Descriptor instead.
 func (*BackupJob) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BackupJob) GetMeta() *Meta {
@@ -1528,7 +1603,7 @@ type BackupJobEntry struct {
 
 func (x *BackupJobEntry) Reset() {
 	*x = BackupJobEntry{}
-	mi := &file_argon_v1_backup_proto_msgTypes[11]
+	mi := &file_argon_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1540,7 +1615,7 @@ func (x *BackupJobEntry) String() string {
 func (*BackupJobEntry) ProtoMessage() {}
 
 func (x *BackupJobEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[11]
+	mi := &file_argon_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1553,7 +1628,7 @@ func (x *BackupJobEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupJobEntry.ProtoReflect.Descriptor instead.
 func (*BackupJobEntry) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BackupJobEntry) GetBackupId() string {
@@ -1626,7 +1701,7 @@ type RestoreOptions struct {
 
 func (x *RestoreOptions) Reset() {
 	*x = RestoreOptions{}
-	mi := &file_argon_v1_backup_proto_msgTypes[12]
+	mi := &file_argon_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1638,7 +1713,7 @@ func (x *RestoreOptions) String() string {
 func (*RestoreOptions) ProtoMessage() {}
 
 func (x *RestoreOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_proto_msgTypes[12]
+	mi := &file_argon_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1651,7 +1726,7 @@ func (x *RestoreOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreOptions.ProtoReflect.Descriptor instead.
 func (*RestoreOptions) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RestoreOptions) GetReplace() bool {
@@ -1721,15 +1796,16 @@ var File_argon_v1_backup_proto protoreflect.FileDescriptor
 
 const file_argon_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/backup.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe8\x02\n" +
+	"\x15argon/v1/backup.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/volume.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb9\x01\n" +
 	"\fBackupTarget\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
-	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupTargetSpecR\x04spec\x12'\n" +
-	"\x0fkey_fingerprint\x18\x03 \x01(\tR\x0ekeyFingerprint\x12E\n" +
-	"\x10verify_scheduled\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x0fverifyScheduled\x12C\n" +
-	"\x0fprune_scheduled\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0epruneScheduled\x12,\n" +
-	"\x12damaged_backup_ids\x18\x06 \x03(\tR\x10damagedBackupIds\x12!\n" +
-	"\fstored_bytes\x18\a \x01(\x04R\vstoredBytes\"\xbe\x03\n" +
+	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupTargetSpecR\x04spec\x124\n" +
+	"\x06status\x18\x03 \x01(\v2\x1c.argon.v1.BackupTargetStatusR\x06status:\x1f\x92\xb5\x18\x1b\n" +
+	"\rbackup-target\x12\x048\x01@\x01\x1a\x048\x02@\x04\"\x8e\x01\n" +
+	"\x12BackupTargetStatus\x12'\n" +
+	"\x0fkey_fingerprint\x18\x01 \x01(\tR\x0ekeyFingerprint\x12,\n" +
+	"\x12damaged_backup_ids\x18\x02 \x03(\tR\x10damagedBackupIds\x12!\n" +
+	"\fstored_bytes\x18\x03 \x01(\x04R\vstoredBytes\"\xca\x05\n" +
 	"\x10BackupTargetSpec\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1a\n" +
 	"\bendpoint\x18\x02 \x01(\tR\bendpoint\x12\x16\n" +
@@ -1744,10 +1820,15 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\bprojects\x18\t \x03(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\aproject\x10\x01R\bprojects\x12(\n" +
 	"\x10bytes_per_second\x18\n" +
-	" \x01(\x04R\x0ebytesPerSecond\x12\x19\n" +
-	"\bmax_jobs\x18\v \x01(\rR\amaxJobs\x12'\n" +
-	"\x0fverify_schedule\x18\f \x01(\tR\x0everifySchedule\x12%\n" +
-	"\x0eprune_schedule\x18\r \x01(\tR\rpruneSchedule\"\xb9\x01\n" +
+	" \x01(\x04R\x0ebytesPerSecond\x12&\n" +
+	"\bmax_jobs\x18\v \x01(\rB\v\xbaH\x04*\x02\x18@\xa0\xb5\x18\x01R\amaxJobs\x12-\n" +
+	"\x0fverify_schedule\x18\f \x01(\tB\x04\xa0\xb5\x18\x01R\x0everifySchedule\x12+\n" +
+	"\x0eprune_schedule\x18\r \x01(\tB\x04\xa0\xb5\x18\x01R\rpruneSchedule\x12%\n" +
+	"\vcredentials\x18\x0e \x01(\tB\x03\x80\x01\x01R\vcredentials\x12>\n" +
+	"\x12credentials_secret\x18\x0f \x01(\tB\x0f\xba\xb5\x18\vcredentialsR\x11credentialsSecret\x12&\n" +
+	"\frecovery_key\x18\x10 \x01(\tB\x03\x80\x01\x01R\vrecoveryKey\x12@\n" +
+	"\x13recovery_key_secret\x18\x11 \x01(\tB\x10\xba\xb5\x18\frecovery_keyR\x11recoveryKeySecret\x12 \n" +
+	"\bexisting\x18\x12 \x01(\bB\x04\xb0\xb5\x18\x01R\bexisting\"\xb9\x01\n" +
 	"\fBackupPolicy\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupPolicySpecR\x04spec\x124\n" +
@@ -1917,76 +1998,76 @@ func file_argon_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_argon_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_argon_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_argon_v1_backup_proto_goTypes = []any{
 	(BackupItemType)(0),           // 0: argon.v1.BackupItemType
 	(BackupJobType)(0),            // 1: argon.v1.BackupJobType
 	(BackupJobState)(0),           // 2: argon.v1.BackupJobState
 	(*BackupTarget)(nil),          // 3: argon.v1.BackupTarget
-	(*BackupTargetSpec)(nil),      // 4: argon.v1.BackupTargetSpec
-	(*BackupPolicy)(nil),          // 5: argon.v1.BackupPolicy
-	(*BackupPolicyStatus)(nil),    // 6: argon.v1.BackupPolicyStatus
-	(*BackupCoverage)(nil),        // 7: argon.v1.BackupCoverage
-	(*BackupPolicySpec)(nil),      // 8: argon.v1.BackupPolicySpec
-	(*BackupRetention)(nil),       // 9: argon.v1.BackupRetention
-	(*BackupSubject)(nil),         // 10: argon.v1.BackupSubject
-	(*Backup)(nil),                // 11: argon.v1.Backup
-	(*BackupItem)(nil),            // 12: argon.v1.BackupItem
-	(*BackupJob)(nil),             // 13: argon.v1.BackupJob
-	(*BackupJobEntry)(nil),        // 14: argon.v1.BackupJobEntry
-	(*RestoreOptions)(nil),        // 15: argon.v1.RestoreOptions
-	nil,                           // 16: argon.v1.BackupPolicySpec.SelectorEntry
-	(*Meta)(nil),                  // 17: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
+	(*BackupTargetStatus)(nil),    // 4: argon.v1.BackupTargetStatus
+	(*BackupTargetSpec)(nil),      // 5: argon.v1.BackupTargetSpec
+	(*BackupPolicy)(nil),          // 6: argon.v1.BackupPolicy
+	(*BackupPolicyStatus)(nil),    // 7: argon.v1.BackupPolicyStatus
+	(*BackupCoverage)(nil),        // 8: argon.v1.BackupCoverage
+	(*BackupPolicySpec)(nil),      // 9: argon.v1.BackupPolicySpec
+	(*BackupRetention)(nil),       // 10: argon.v1.BackupRetention
+	(*BackupSubject)(nil),         // 11: argon.v1.BackupSubject
+	(*Backup)(nil),                // 12: argon.v1.Backup
+	(*BackupItem)(nil),            // 13: argon.v1.BackupItem
+	(*BackupJob)(nil),             // 14: argon.v1.BackupJob
+	(*BackupJobEntry)(nil),        // 15: argon.v1.BackupJobEntry
+	(*RestoreOptions)(nil),        // 16: argon.v1.RestoreOptions
+	nil,                           // 17: argon.v1.BackupPolicySpec.SelectorEntry
+	(*Meta)(nil),                  // 18: argon.v1.Meta
 	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
-	(SnapshotConsistency)(0),      // 20: argon.v1.SnapshotConsistency
-	(*BackupBlob)(nil),            // 21: argon.v1.BackupBlob
-	(Medium)(0),                   // 22: argon.v1.Medium
-	(*Progress)(nil),              // 23: argon.v1.Progress
+	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(SnapshotConsistency)(0),      // 21: argon.v1.SnapshotConsistency
+	(*BackupBlob)(nil),            // 22: argon.v1.BackupBlob
+	(Medium)(0),                   // 23: argon.v1.Medium
+	(*Progress)(nil),              // 24: argon.v1.Progress
 }
 var file_argon_v1_backup_proto_depIdxs = []int32{
-	17, // 0: argon.v1.BackupTarget.meta:type_name -> argon.v1.Meta
-	4,  // 1: argon.v1.BackupTarget.spec:type_name -> argon.v1.BackupTargetSpec
-	18, // 2: argon.v1.BackupTarget.verify_scheduled:type_name -> google.protobuf.Timestamp
-	18, // 3: argon.v1.BackupTarget.prune_scheduled:type_name -> google.protobuf.Timestamp
-	19, // 4: argon.v1.BackupTargetSpec.object_lock:type_name -> google.protobuf.Duration
-	17, // 5: argon.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
-	8,  // 6: argon.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
-	6,  // 7: argon.v1.BackupPolicy.status:type_name -> argon.v1.BackupPolicyStatus
-	7,  // 8: argon.v1.BackupPolicyStatus.subjects:type_name -> argon.v1.BackupCoverage
-	18, // 9: argon.v1.BackupPolicyStatus.next_run:type_name -> google.protobuf.Timestamp
-	10, // 10: argon.v1.BackupCoverage.subject:type_name -> argon.v1.BackupSubject
-	18, // 11: argon.v1.BackupCoverage.last_success:type_name -> google.protobuf.Timestamp
-	16, // 12: argon.v1.BackupPolicySpec.selector:type_name -> argon.v1.BackupPolicySpec.SelectorEntry
-	9,  // 13: argon.v1.BackupPolicySpec.keep:type_name -> argon.v1.BackupRetention
-	10, // 14: argon.v1.Backup.subject:type_name -> argon.v1.BackupSubject
-	18, // 15: argon.v1.Backup.time:type_name -> google.protobuf.Timestamp
-	20, // 16: argon.v1.Backup.consistency:type_name -> argon.v1.SnapshotConsistency
-	12, // 17: argon.v1.Backup.items:type_name -> argon.v1.BackupItem
-	21, // 18: argon.v1.Backup.definition:type_name -> argon.v1.BackupBlob
-	18, // 19: argon.v1.Backup.locked_until:type_name -> google.protobuf.Timestamp
-	0,  // 20: argon.v1.BackupItem.type:type_name -> argon.v1.BackupItemType
-	21, // 21: argon.v1.BackupItem.blob:type_name -> argon.v1.BackupBlob
-	22, // 22: argon.v1.BackupItem.medium:type_name -> argon.v1.Medium
-	17, // 23: argon.v1.BackupJob.meta:type_name -> argon.v1.Meta
-	1,  // 24: argon.v1.BackupJob.type:type_name -> argon.v1.BackupJobType
-	10, // 25: argon.v1.BackupJob.subject:type_name -> argon.v1.BackupSubject
-	15, // 26: argon.v1.BackupJob.options:type_name -> argon.v1.RestoreOptions
-	14, // 27: argon.v1.BackupJob.entries:type_name -> argon.v1.BackupJobEntry
-	19, // 28: argon.v1.BackupJob.start_timeout:type_name -> google.protobuf.Duration
-	2,  // 29: argon.v1.BackupJob.state:type_name -> argon.v1.BackupJobState
-	23, // 30: argon.v1.BackupJob.progress:type_name -> argon.v1.Progress
-	19, // 31: argon.v1.BackupJob.remaining:type_name -> google.protobuf.Duration
-	18, // 32: argon.v1.BackupJob.started:type_name -> google.protobuf.Timestamp
-	18, // 33: argon.v1.BackupJob.ended:type_name -> google.protobuf.Timestamp
-	20, // 34: argon.v1.BackupJob.consistency:type_name -> argon.v1.SnapshotConsistency
-	10, // 35: argon.v1.BackupJobEntry.subject:type_name -> argon.v1.BackupSubject
-	18, // 36: argon.v1.BackupJobEntry.time:type_name -> google.protobuf.Timestamp
-	37, // [37:37] is the sub-list for method output_type
-	37, // [37:37] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	18, // 0: argon.v1.BackupTarget.meta:type_name -> argon.v1.Meta
+	5,  // 1: argon.v1.BackupTarget.spec:type_name -> argon.v1.BackupTargetSpec
+	4,  // 2: argon.v1.BackupTarget.status:type_name -> argon.v1.BackupTargetStatus
+	19, // 3: argon.v1.BackupTargetSpec.object_lock:type_name -> google.protobuf.Duration
+	18, // 4: argon.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
+	9,  // 5: argon.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
+	7,  // 6: argon.v1.BackupPolicy.status:type_name -> argon.v1.BackupPolicyStatus
+	8,  // 7: argon.v1.BackupPolicyStatus.subjects:type_name -> argon.v1.BackupCoverage
+	20, // 8: argon.v1.BackupPolicyStatus.next_run:type_name -> google.protobuf.Timestamp
+	11, // 9: argon.v1.BackupCoverage.subject:type_name -> argon.v1.BackupSubject
+	20, // 10: argon.v1.BackupCoverage.last_success:type_name -> google.protobuf.Timestamp
+	17, // 11: argon.v1.BackupPolicySpec.selector:type_name -> argon.v1.BackupPolicySpec.SelectorEntry
+	10, // 12: argon.v1.BackupPolicySpec.keep:type_name -> argon.v1.BackupRetention
+	11, // 13: argon.v1.Backup.subject:type_name -> argon.v1.BackupSubject
+	20, // 14: argon.v1.Backup.time:type_name -> google.protobuf.Timestamp
+	21, // 15: argon.v1.Backup.consistency:type_name -> argon.v1.SnapshotConsistency
+	13, // 16: argon.v1.Backup.items:type_name -> argon.v1.BackupItem
+	22, // 17: argon.v1.Backup.definition:type_name -> argon.v1.BackupBlob
+	20, // 18: argon.v1.Backup.locked_until:type_name -> google.protobuf.Timestamp
+	0,  // 19: argon.v1.BackupItem.type:type_name -> argon.v1.BackupItemType
+	22, // 20: argon.v1.BackupItem.blob:type_name -> argon.v1.BackupBlob
+	23, // 21: argon.v1.BackupItem.medium:type_name -> argon.v1.Medium
+	18, // 22: argon.v1.BackupJob.meta:type_name -> argon.v1.Meta
+	1,  // 23: argon.v1.BackupJob.type:type_name -> argon.v1.BackupJobType
+	11, // 24: argon.v1.BackupJob.subject:type_name -> argon.v1.BackupSubject
+	16, // 25: argon.v1.BackupJob.options:type_name -> argon.v1.RestoreOptions
+	15, // 26: argon.v1.BackupJob.entries:type_name -> argon.v1.BackupJobEntry
+	19, // 27: argon.v1.BackupJob.start_timeout:type_name -> google.protobuf.Duration
+	2,  // 28: argon.v1.BackupJob.state:type_name -> argon.v1.BackupJobState
+	24, // 29: argon.v1.BackupJob.progress:type_name -> argon.v1.Progress
+	19, // 30: argon.v1.BackupJob.remaining:type_name -> google.protobuf.Duration
+	20, // 31: argon.v1.BackupJob.started:type_name -> google.protobuf.Timestamp
+	20, // 32: argon.v1.BackupJob.ended:type_name -> google.protobuf.Timestamp
+	21, // 33: argon.v1.BackupJob.consistency:type_name -> argon.v1.SnapshotConsistency
+	11, // 34: argon.v1.BackupJobEntry.subject:type_name -> argon.v1.BackupSubject
+	20, // 35: argon.v1.BackupJobEntry.time:type_name -> google.protobuf.Timestamp
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_backup_proto_init() }
@@ -2003,7 +2084,7 @@ func file_argon_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_backup_proto_rawDesc), len(file_argon_v1_backup_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -12,7 +12,6 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
-	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -106,590 +105,6 @@ func (x *GenerateBackupKeyResponse) GetRecoveryKey() string {
 	return ""
 }
 
-type CreateBackupTargetRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *BackupTargetSpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// For S3: ACCESS_KEY:SECRET_KEY, or lines that set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
-	// For SFTP: a private key or a password.
-	Credentials string `protobuf:"bytes,3,opt,name=credentials,proto3" json:"credentials,omitempty"`
-	// The name of a secret in the default project from which the credentials are copied.
-	CredentialsSecret string `protobuf:"bytes,4,opt,name=credentials_secret,json=credentialsSecret,proto3" json:"credentials_secret,omitempty"`
-	// Required, unless recovery_key_secret is set. The API never returns it.
-	RecoveryKey string `protobuf:"bytes,5,opt,name=recovery_key,json=recoveryKey,proto3" json:"recovery_key,omitempty"`
-	// The name of a secret in the default project from which the recovery key is copied.
-	RecoveryKeySecret string `protobuf:"bytes,6,opt,name=recovery_key_secret,json=recoveryKeySecret,proto3" json:"recovery_key_secret,omitempty"`
-	// Fail instead of creating a repository.
-	Existing      bool `protobuf:"varint,7,opt,name=existing,proto3" json:"existing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateBackupTargetRequest) Reset() {
-	*x = CreateBackupTargetRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateBackupTargetRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateBackupTargetRequest) ProtoMessage() {}
-
-func (x *CreateBackupTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateBackupTargetRequest.ProtoReflect.Descriptor instead.
-func (*CreateBackupTargetRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *CreateBackupTargetRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateBackupTargetRequest) GetSpec() *BackupTargetSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *CreateBackupTargetRequest) GetCredentials() string {
-	if x != nil {
-		return x.Credentials
-	}
-	return ""
-}
-
-func (x *CreateBackupTargetRequest) GetCredentialsSecret() string {
-	if x != nil {
-		return x.CredentialsSecret
-	}
-	return ""
-}
-
-func (x *CreateBackupTargetRequest) GetRecoveryKey() string {
-	if x != nil {
-		return x.RecoveryKey
-	}
-	return ""
-}
-
-func (x *CreateBackupTargetRequest) GetRecoveryKeySecret() string {
-	if x != nil {
-		return x.RecoveryKeySecret
-	}
-	return ""
-}
-
-func (x *CreateBackupTargetRequest) GetExisting() bool {
-	if x != nil {
-		return x.Existing
-	}
-	return false
-}
-
-type CreateBackupTargetResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Target *BackupTarget          `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
-	// A new repository was created.
-	Created       bool     `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateBackupTargetResponse) Reset() {
-	*x = CreateBackupTargetResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateBackupTargetResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateBackupTargetResponse) ProtoMessage() {}
-
-func (x *CreateBackupTargetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateBackupTargetResponse.ProtoReflect.Descriptor instead.
-func (*CreateBackupTargetResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *CreateBackupTargetResponse) GetTarget() *BackupTarget {
-	if x != nil {
-		return x.Target
-	}
-	return nil
-}
-
-func (x *CreateBackupTargetResponse) GetCreated() bool {
-	if x != nil {
-		return x.Created
-	}
-	return false
-}
-
-func (x *CreateBackupTargetResponse) GetWarnings() []string {
-	if x != nil {
-		return x.Warnings
-	}
-	return nil
-}
-
-type ListBackupTargetsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The maximum number of items to return. 0 returns all items.
-	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// The next_page_token of the previous page.
-	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	NamePrefix    string `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListBackupTargetsRequest) Reset() {
-	*x = ListBackupTargetsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListBackupTargetsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListBackupTargetsRequest) ProtoMessage() {}
-
-func (x *ListBackupTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListBackupTargetsRequest.ProtoReflect.Descriptor instead.
-func (*ListBackupTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *ListBackupTargetsRequest) GetPageSize() uint32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-func (x *ListBackupTargetsRequest) GetPageToken() string {
-	if x != nil {
-		return x.PageToken
-	}
-	return ""
-}
-
-func (x *ListBackupTargetsRequest) GetNamePrefix() string {
-	if x != nil {
-		return x.NamePrefix
-	}
-	return ""
-}
-
-type ListBackupTargetsResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Targets []*BackupTarget        `protobuf:"bytes,1,rep,name=targets,proto3" json:"targets,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListBackupTargetsResponse) Reset() {
-	*x = ListBackupTargetsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListBackupTargetsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListBackupTargetsResponse) ProtoMessage() {}
-
-func (x *ListBackupTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListBackupTargetsResponse.ProtoReflect.Descriptor instead.
-func (*ListBackupTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *ListBackupTargetsResponse) GetTargets() []*BackupTarget {
-	if x != nil {
-		return x.Targets
-	}
-	return nil
-}
-
-func (x *ListBackupTargetsResponse) GetNextPageToken() string {
-	if x != nil {
-		return x.NextPageToken
-	}
-	return ""
-}
-
-type GetBackupTargetRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetBackupTargetRequest) Reset() {
-	*x = GetBackupTargetRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetBackupTargetRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetBackupTargetRequest) ProtoMessage() {}
-
-func (x *GetBackupTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetBackupTargetRequest.ProtoReflect.Descriptor instead.
-func (*GetBackupTargetRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *GetBackupTargetRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type GetBackupTargetResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Target        *BackupTarget          `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetBackupTargetResponse) Reset() {
-	*x = GetBackupTargetResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetBackupTargetResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetBackupTargetResponse) ProtoMessage() {}
-
-func (x *GetBackupTargetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetBackupTargetResponse.ProtoReflect.Descriptor instead.
-func (*GetBackupTargetResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *GetBackupTargetResponse) GetTarget() *BackupTarget {
-	if x != nil {
-		return x.Target
-	}
-	return nil
-}
-
-type SetBackupTargetRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec  *BackupTargetSpec      `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The fields of spec to change. If unset, the populated fields are changed.
-	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,3,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
-	// If set, the call fails if a user has changed the record since this revision.
-	Revision int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// For S3: ACCESS_KEY:SECRET_KEY, or lines that set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
-	// For SFTP: a private key or a password.
-	Credentials string `protobuf:"bytes,5,opt,name=credentials,proto3" json:"credentials,omitempty"`
-	// The name of a secret in the default project from which the credentials are copied.
-	CredentialsSecret string `protobuf:"bytes,6,opt,name=credentials_secret,json=credentialsSecret,proto3" json:"credentials_secret,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
-}
-
-func (x *SetBackupTargetRequest) Reset() {
-	*x = SetBackupTargetRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetBackupTargetRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetBackupTargetRequest) ProtoMessage() {}
-
-func (x *SetBackupTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetBackupTargetRequest.ProtoReflect.Descriptor instead.
-func (*SetBackupTargetRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *SetBackupTargetRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetBackupTargetRequest) GetSpec() *BackupTargetSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetBackupTargetRequest) GetUpdateMask() *fieldmaskpb.FieldMask {
-	if x != nil {
-		return x.UpdateMask
-	}
-	return nil
-}
-
-func (x *SetBackupTargetRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *SetBackupTargetRequest) GetCredentials() string {
-	if x != nil {
-		return x.Credentials
-	}
-	return ""
-}
-
-func (x *SetBackupTargetRequest) GetCredentialsSecret() string {
-	if x != nil {
-		return x.CredentialsSecret
-	}
-	return ""
-}
-
-type SetBackupTargetResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Target        *BackupTarget          `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetBackupTargetResponse) Reset() {
-	*x = SetBackupTargetResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetBackupTargetResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetBackupTargetResponse) ProtoMessage() {}
-
-func (x *SetBackupTargetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetBackupTargetResponse.ProtoReflect.Descriptor instead.
-func (*SetBackupTargetResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *SetBackupTargetResponse) GetTarget() *BackupTarget {
-	if x != nil {
-		return x.Target
-	}
-	return nil
-}
-
-type RemoveBackupTargetRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// If set, the call fails if a user has changed the record since this revision.
-	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveBackupTargetRequest) Reset() {
-	*x = RemoveBackupTargetRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveBackupTargetRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveBackupTargetRequest) ProtoMessage() {}
-
-func (x *RemoveBackupTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveBackupTargetRequest.ProtoReflect.Descriptor instead.
-func (*RemoveBackupTargetRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *RemoveBackupTargetRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveBackupTargetRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type RemoveBackupTargetResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveBackupTargetResponse) Reset() {
-	*x = RemoveBackupTargetResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveBackupTargetResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveBackupTargetResponse) ProtoMessage() {}
-
-func (x *RemoveBackupTargetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveBackupTargetResponse.ProtoReflect.Descriptor instead.
-func (*RemoveBackupTargetResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{11}
-}
-
 type ListUncoveredSubjectsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The maximum number of items to return. 0 returns all items.
@@ -702,7 +117,7 @@ type ListUncoveredSubjectsRequest struct {
 
 func (x *ListUncoveredSubjectsRequest) Reset() {
 	*x = ListUncoveredSubjectsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[12]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -714,7 +129,7 @@ func (x *ListUncoveredSubjectsRequest) String() string {
 func (*ListUncoveredSubjectsRequest) ProtoMessage() {}
 
 func (x *ListUncoveredSubjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[12]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -727,7 +142,7 @@ func (x *ListUncoveredSubjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUncoveredSubjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListUncoveredSubjectsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ListUncoveredSubjectsRequest) GetPageSize() uint32 {
@@ -755,7 +170,7 @@ type ListUncoveredSubjectsResponse struct {
 
 func (x *ListUncoveredSubjectsResponse) Reset() {
 	*x = ListUncoveredSubjectsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[13]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +182,7 @@ func (x *ListUncoveredSubjectsResponse) String() string {
 func (*ListUncoveredSubjectsResponse) ProtoMessage() {}
 
 func (x *ListUncoveredSubjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[13]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +195,7 @@ func (x *ListUncoveredSubjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUncoveredSubjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListUncoveredSubjectsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ListUncoveredSubjectsResponse) GetSubjects() []*BackupSubject {
@@ -806,7 +221,7 @@ type RunBackupPolicyRequest struct {
 
 func (x *RunBackupPolicyRequest) Reset() {
 	*x = RunBackupPolicyRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[14]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -818,7 +233,7 @@ func (x *RunBackupPolicyRequest) String() string {
 func (*RunBackupPolicyRequest) ProtoMessage() {}
 
 func (x *RunBackupPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[14]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -831,7 +246,7 @@ func (x *RunBackupPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunBackupPolicyRequest.ProtoReflect.Descriptor instead.
 func (*RunBackupPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RunBackupPolicyRequest) GetName() string {
@@ -850,7 +265,7 @@ type RunBackupPolicyResponse struct {
 
 func (x *RunBackupPolicyResponse) Reset() {
 	*x = RunBackupPolicyResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[15]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -862,7 +277,7 @@ func (x *RunBackupPolicyResponse) String() string {
 func (*RunBackupPolicyResponse) ProtoMessage() {}
 
 func (x *RunBackupPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[15]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -875,7 +290,7 @@ func (x *RunBackupPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunBackupPolicyResponse.ProtoReflect.Descriptor instead.
 func (*RunBackupPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RunBackupPolicyResponse) GetJobs() []*BackupJob {
@@ -900,7 +315,7 @@ type BackupView struct {
 
 func (x *BackupView) Reset() {
 	*x = BackupView{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[16]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -912,7 +327,7 @@ func (x *BackupView) String() string {
 func (*BackupView) ProtoMessage() {}
 
 func (x *BackupView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[16]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -925,7 +340,7 @@ func (x *BackupView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupView.ProtoReflect.Descriptor instead.
 func (*BackupView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BackupView) GetBackup() *Backup {
@@ -973,7 +388,7 @@ type CreateBackupRequest struct {
 
 func (x *CreateBackupRequest) Reset() {
 	*x = CreateBackupRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[17]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -985,7 +400,7 @@ func (x *CreateBackupRequest) String() string {
 func (*CreateBackupRequest) ProtoMessage() {}
 
 func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[17]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -998,7 +413,7 @@ func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupRequest.ProtoReflect.Descriptor instead.
 func (*CreateBackupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CreateBackupRequest) GetName() string {
@@ -1045,7 +460,7 @@ type CreateBackupResponse struct {
 
 func (x *CreateBackupResponse) Reset() {
 	*x = CreateBackupResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[18]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1057,7 +472,7 @@ func (x *CreateBackupResponse) String() string {
 func (*CreateBackupResponse) ProtoMessage() {}
 
 func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[18]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1070,7 +485,7 @@ func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupResponse.ProtoReflect.Descriptor instead.
 func (*CreateBackupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CreateBackupResponse) GetJob() *BackupJob {
@@ -1097,7 +512,7 @@ type ListBackupsRequest struct {
 
 func (x *ListBackupsRequest) Reset() {
 	*x = ListBackupsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[19]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1109,7 +524,7 @@ func (x *ListBackupsRequest) String() string {
 func (*ListBackupsRequest) ProtoMessage() {}
 
 func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[19]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1122,7 +537,7 @@ func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListBackupsRequest) GetPageSize() uint32 {
@@ -1173,7 +588,7 @@ type ListBackupsResponse struct {
 
 func (x *ListBackupsResponse) Reset() {
 	*x = ListBackupsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[20]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1185,7 +600,7 @@ func (x *ListBackupsResponse) String() string {
 func (*ListBackupsResponse) ProtoMessage() {}
 
 func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[20]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1198,7 +613,7 @@ func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListBackupsResponse) GetBackups() []*BackupView {
@@ -1234,7 +649,7 @@ type GetBackupRequest struct {
 
 func (x *GetBackupRequest) Reset() {
 	*x = GetBackupRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[21]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1246,7 +661,7 @@ func (x *GetBackupRequest) String() string {
 func (*GetBackupRequest) ProtoMessage() {}
 
 func (x *GetBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[21]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1259,7 +674,7 @@ func (x *GetBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetBackupRequest) GetName() string {
@@ -1285,7 +700,7 @@ type GetBackupResponse struct {
 
 func (x *GetBackupResponse) Reset() {
 	*x = GetBackupResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[22]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1297,7 +712,7 @@ func (x *GetBackupResponse) String() string {
 func (*GetBackupResponse) ProtoMessage() {}
 
 func (x *GetBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[22]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1310,7 +725,7 @@ func (x *GetBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupResponse.ProtoReflect.Descriptor instead.
 func (*GetBackupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetBackupResponse) GetBackup() *BackupView {
@@ -1332,7 +747,7 @@ type RemoveBackupRequest struct {
 
 func (x *RemoveBackupRequest) Reset() {
 	*x = RemoveBackupRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[23]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1344,7 +759,7 @@ func (x *RemoveBackupRequest) String() string {
 func (*RemoveBackupRequest) ProtoMessage() {}
 
 func (x *RemoveBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[23]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1357,7 +772,7 @@ func (x *RemoveBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveBackupRequest.ProtoReflect.Descriptor instead.
 func (*RemoveBackupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RemoveBackupRequest) GetName() string {
@@ -1382,7 +797,7 @@ type RemoveBackupResponse struct {
 
 func (x *RemoveBackupResponse) Reset() {
 	*x = RemoveBackupResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[24]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +809,7 @@ func (x *RemoveBackupResponse) String() string {
 func (*RemoveBackupResponse) ProtoMessage() {}
 
 func (x *RemoveBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[24]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +822,7 @@ func (x *RemoveBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveBackupResponse.ProtoReflect.Descriptor instead.
 func (*RemoveBackupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{14}
 }
 
 type RestoreBackupRequest struct {
@@ -1425,7 +840,7 @@ type RestoreBackupRequest struct {
 
 func (x *RestoreBackupRequest) Reset() {
 	*x = RestoreBackupRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[25]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1437,7 +852,7 @@ func (x *RestoreBackupRequest) String() string {
 func (*RestoreBackupRequest) ProtoMessage() {}
 
 func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[25]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1450,7 +865,7 @@ func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupRequest.ProtoReflect.Descriptor instead.
 func (*RestoreBackupRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RestoreBackupRequest) GetName() string {
@@ -1490,7 +905,7 @@ type RestoreBackupResponse struct {
 
 func (x *RestoreBackupResponse) Reset() {
 	*x = RestoreBackupResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[26]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1502,7 +917,7 @@ func (x *RestoreBackupResponse) String() string {
 func (*RestoreBackupResponse) ProtoMessage() {}
 
 func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[26]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1515,7 +930,7 @@ func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupResponse.ProtoReflect.Descriptor instead.
 func (*RestoreBackupResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RestoreBackupResponse) GetJob() *BackupJob {
@@ -1537,7 +952,7 @@ type VerifyBackupsRequest struct {
 
 func (x *VerifyBackupsRequest) Reset() {
 	*x = VerifyBackupsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[27]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1549,7 +964,7 @@ func (x *VerifyBackupsRequest) String() string {
 func (*VerifyBackupsRequest) ProtoMessage() {}
 
 func (x *VerifyBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[27]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1562,7 +977,7 @@ func (x *VerifyBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupsRequest.ProtoReflect.Descriptor instead.
 func (*VerifyBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *VerifyBackupsRequest) GetName() string {
@@ -1588,7 +1003,7 @@ type VerifyBackupsResponse struct {
 
 func (x *VerifyBackupsResponse) Reset() {
 	*x = VerifyBackupsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[28]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1600,7 +1015,7 @@ func (x *VerifyBackupsResponse) String() string {
 func (*VerifyBackupsResponse) ProtoMessage() {}
 
 func (x *VerifyBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[28]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1613,7 +1028,7 @@ func (x *VerifyBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupsResponse.ProtoReflect.Descriptor instead.
 func (*VerifyBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *VerifyBackupsResponse) GetJob() *BackupJob {
@@ -1634,7 +1049,7 @@ type PruneBackupsRequest struct {
 
 func (x *PruneBackupsRequest) Reset() {
 	*x = PruneBackupsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[29]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1646,7 +1061,7 @@ func (x *PruneBackupsRequest) String() string {
 func (*PruneBackupsRequest) ProtoMessage() {}
 
 func (x *PruneBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[29]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1659,7 +1074,7 @@ func (x *PruneBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneBackupsRequest.ProtoReflect.Descriptor instead.
 func (*PruneBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PruneBackupsRequest) GetTarget() string {
@@ -1685,7 +1100,7 @@ type PruneBackupsResponse struct {
 
 func (x *PruneBackupsResponse) Reset() {
 	*x = PruneBackupsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[30]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1697,7 +1112,7 @@ func (x *PruneBackupsResponse) String() string {
 func (*PruneBackupsResponse) ProtoMessage() {}
 
 func (x *PruneBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[30]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1710,7 +1125,7 @@ func (x *PruneBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneBackupsResponse.ProtoReflect.Descriptor instead.
 func (*PruneBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PruneBackupsResponse) GetJob() *BackupJob {
@@ -1745,7 +1160,7 @@ type RecoverBackupsRequest struct {
 
 func (x *RecoverBackupsRequest) Reset() {
 	*x = RecoverBackupsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[31]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1757,7 +1172,7 @@ func (x *RecoverBackupsRequest) String() string {
 func (*RecoverBackupsRequest) ProtoMessage() {}
 
 func (x *RecoverBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[31]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1770,7 +1185,7 @@ func (x *RecoverBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverBackupsRequest.ProtoReflect.Descriptor instead.
 func (*RecoverBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{31}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RecoverBackupsRequest) GetTarget() string {
@@ -1838,7 +1253,7 @@ type RecoverBackupsResponse struct {
 
 func (x *RecoverBackupsResponse) Reset() {
 	*x = RecoverBackupsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[32]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1850,7 +1265,7 @@ func (x *RecoverBackupsResponse) String() string {
 func (*RecoverBackupsResponse) ProtoMessage() {}
 
 func (x *RecoverBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[32]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1863,7 +1278,7 @@ func (x *RecoverBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverBackupsResponse.ProtoReflect.Descriptor instead.
 func (*RecoverBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{32}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RecoverBackupsResponse) GetJob() *BackupJob {
@@ -1885,7 +1300,7 @@ type BackupFile struct {
 
 func (x *BackupFile) Reset() {
 	*x = BackupFile{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[33]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1897,7 +1312,7 @@ func (x *BackupFile) String() string {
 func (*BackupFile) ProtoMessage() {}
 
 func (x *BackupFile) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[33]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1910,7 +1325,7 @@ func (x *BackupFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupFile.ProtoReflect.Descriptor instead.
 func (*BackupFile) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{33}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *BackupFile) GetName() string {
@@ -1957,7 +1372,7 @@ type ListBackupFilesRequest struct {
 
 func (x *ListBackupFilesRequest) Reset() {
 	*x = ListBackupFilesRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[34]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1969,7 +1384,7 @@ func (x *ListBackupFilesRequest) String() string {
 func (*ListBackupFilesRequest) ProtoMessage() {}
 
 func (x *ListBackupFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[34]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1982,7 +1397,7 @@ func (x *ListBackupFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupFilesRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupFilesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{34}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListBackupFilesRequest) GetName() string {
@@ -2027,7 +1442,7 @@ type ListBackupFilesResponse struct {
 
 func (x *ListBackupFilesResponse) Reset() {
 	*x = ListBackupFilesResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[35]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2039,7 +1454,7 @@ func (x *ListBackupFilesResponse) String() string {
 func (*ListBackupFilesResponse) ProtoMessage() {}
 
 func (x *ListBackupFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[35]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2052,7 +1467,7 @@ func (x *ListBackupFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupFilesResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupFilesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{35}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListBackupFilesResponse) GetFiles() []*BackupFile {
@@ -2098,7 +1513,7 @@ type ExtractBackupFileRequest struct {
 
 func (x *ExtractBackupFileRequest) Reset() {
 	*x = ExtractBackupFileRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[36]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2110,7 +1525,7 @@ func (x *ExtractBackupFileRequest) String() string {
 func (*ExtractBackupFileRequest) ProtoMessage() {}
 
 func (x *ExtractBackupFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[36]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2123,7 +1538,7 @@ func (x *ExtractBackupFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtractBackupFileRequest.ProtoReflect.Descriptor instead.
 func (*ExtractBackupFileRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{36}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ExtractBackupFileRequest) GetName() string {
@@ -2166,7 +1581,7 @@ type ExtractBackupFileResponse struct {
 
 func (x *ExtractBackupFileResponse) Reset() {
 	*x = ExtractBackupFileResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[37]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2178,7 +1593,7 @@ func (x *ExtractBackupFileResponse) String() string {
 func (*ExtractBackupFileResponse) ProtoMessage() {}
 
 func (x *ExtractBackupFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[37]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2191,7 +1606,7 @@ func (x *ExtractBackupFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtractBackupFileResponse.ProtoReflect.Descriptor instead.
 func (*ExtractBackupFileResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{37}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ExtractBackupFileResponse) GetFile() *BackupFile {
@@ -2228,7 +1643,7 @@ type ListBackupJobsRequest struct {
 
 func (x *ListBackupJobsRequest) Reset() {
 	*x = ListBackupJobsRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[38]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2240,7 +1655,7 @@ func (x *ListBackupJobsRequest) String() string {
 func (*ListBackupJobsRequest) ProtoMessage() {}
 
 func (x *ListBackupJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[38]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2253,7 +1668,7 @@ func (x *ListBackupJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupJobsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{38}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListBackupJobsRequest) GetPageSize() uint32 {
@@ -2288,7 +1703,7 @@ type ListBackupJobsResponse struct {
 
 func (x *ListBackupJobsResponse) Reset() {
 	*x = ListBackupJobsResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[39]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2300,7 +1715,7 @@ func (x *ListBackupJobsResponse) String() string {
 func (*ListBackupJobsResponse) ProtoMessage() {}
 
 func (x *ListBackupJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[39]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2313,7 +1728,7 @@ func (x *ListBackupJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupJobsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{39}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListBackupJobsResponse) GetJobs() []*BackupJob {
@@ -2339,7 +1754,7 @@ type GetBackupJobRequest struct {
 
 func (x *GetBackupJobRequest) Reset() {
 	*x = GetBackupJobRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[40]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2351,7 +1766,7 @@ func (x *GetBackupJobRequest) String() string {
 func (*GetBackupJobRequest) ProtoMessage() {}
 
 func (x *GetBackupJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[40]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2364,7 +1779,7 @@ func (x *GetBackupJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupJobRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupJobRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{40}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetBackupJobRequest) GetName() string {
@@ -2383,7 +1798,7 @@ type GetBackupJobResponse struct {
 
 func (x *GetBackupJobResponse) Reset() {
 	*x = GetBackupJobResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[41]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2395,7 +1810,7 @@ func (x *GetBackupJobResponse) String() string {
 func (*GetBackupJobResponse) ProtoMessage() {}
 
 func (x *GetBackupJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[41]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2408,7 +1823,7 @@ func (x *GetBackupJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupJobResponse.ProtoReflect.Descriptor instead.
 func (*GetBackupJobResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{41}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetBackupJobResponse) GetJob() *BackupJob {
@@ -2427,7 +1842,7 @@ type WatchBackupJobRequest struct {
 
 func (x *WatchBackupJobRequest) Reset() {
 	*x = WatchBackupJobRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[42]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2439,7 +1854,7 @@ func (x *WatchBackupJobRequest) String() string {
 func (*WatchBackupJobRequest) ProtoMessage() {}
 
 func (x *WatchBackupJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[42]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2452,7 +1867,7 @@ func (x *WatchBackupJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchBackupJobRequest.ProtoReflect.Descriptor instead.
 func (*WatchBackupJobRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{42}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *WatchBackupJobRequest) GetName() string {
@@ -2471,7 +1886,7 @@ type WatchBackupJobResponse struct {
 
 func (x *WatchBackupJobResponse) Reset() {
 	*x = WatchBackupJobResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[43]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2483,7 +1898,7 @@ func (x *WatchBackupJobResponse) String() string {
 func (*WatchBackupJobResponse) ProtoMessage() {}
 
 func (x *WatchBackupJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[43]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2496,7 +1911,7 @@ func (x *WatchBackupJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchBackupJobResponse.ProtoReflect.Descriptor instead.
 func (*WatchBackupJobResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{43}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *WatchBackupJobResponse) GetJob() *BackupJob {
@@ -2515,7 +1930,7 @@ type CancelBackupJobRequest struct {
 
 func (x *CancelBackupJobRequest) Reset() {
 	*x = CancelBackupJobRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[44]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2527,7 +1942,7 @@ func (x *CancelBackupJobRequest) String() string {
 func (*CancelBackupJobRequest) ProtoMessage() {}
 
 func (x *CancelBackupJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[44]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2540,7 +1955,7 @@ func (x *CancelBackupJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelBackupJobRequest.ProtoReflect.Descriptor instead.
 func (*CancelBackupJobRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{44}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CancelBackupJobRequest) GetName() string {
@@ -2559,7 +1974,7 @@ type CancelBackupJobResponse struct {
 
 func (x *CancelBackupJobResponse) Reset() {
 	*x = CancelBackupJobResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[45]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +1986,7 @@ func (x *CancelBackupJobResponse) String() string {
 func (*CancelBackupJobResponse) ProtoMessage() {}
 
 func (x *CancelBackupJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[45]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +1999,7 @@ func (x *CancelBackupJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelBackupJobResponse.ProtoReflect.Descriptor instead.
 func (*CancelBackupJobResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{45}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CancelBackupJobResponse) GetJob() *BackupJob {
@@ -2609,7 +2024,7 @@ type MapSnapshotRequest struct {
 
 func (x *MapSnapshotRequest) Reset() {
 	*x = MapSnapshotRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[46]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2621,7 +2036,7 @@ func (x *MapSnapshotRequest) String() string {
 func (*MapSnapshotRequest) ProtoMessage() {}
 
 func (x *MapSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[46]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2634,7 +2049,7 @@ func (x *MapSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*MapSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{46}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MapSnapshotRequest) GetVolumeId() string {
@@ -2689,7 +2104,7 @@ type MapSnapshotResponse struct {
 
 func (x *MapSnapshotResponse) Reset() {
 	*x = MapSnapshotResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[47]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2701,7 +2116,7 @@ func (x *MapSnapshotResponse) String() string {
 func (*MapSnapshotResponse) ProtoMessage() {}
 
 func (x *MapSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[47]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2714,7 +2129,7 @@ func (x *MapSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*MapSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{47}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MapSnapshotResponse) GetBitmap() []byte {
@@ -2737,7 +2152,7 @@ type ReadSnapshotRequest struct {
 
 func (x *ReadSnapshotRequest) Reset() {
 	*x = ReadSnapshotRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[48]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2749,7 +2164,7 @@ func (x *ReadSnapshotRequest) String() string {
 func (*ReadSnapshotRequest) ProtoMessage() {}
 
 func (x *ReadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[48]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2762,7 +2177,7 @@ func (x *ReadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*ReadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{48}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ReadSnapshotRequest) GetVolumeId() string {
@@ -2809,7 +2224,7 @@ type ReadSnapshotResponse struct {
 
 func (x *ReadSnapshotResponse) Reset() {
 	*x = ReadSnapshotResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[49]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2821,7 +2236,7 @@ func (x *ReadSnapshotResponse) String() string {
 func (*ReadSnapshotResponse) ProtoMessage() {}
 
 func (x *ReadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[49]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2834,7 +2249,7 @@ func (x *ReadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*ReadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{49}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ReadSnapshotResponse) GetData() []byte {
@@ -2855,7 +2270,7 @@ type MapRestoreRequest struct {
 
 func (x *MapRestoreRequest) Reset() {
 	*x = MapRestoreRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[50]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2867,7 +2282,7 @@ func (x *MapRestoreRequest) String() string {
 func (*MapRestoreRequest) ProtoMessage() {}
 
 func (x *MapRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[50]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2880,7 +2295,7 @@ func (x *MapRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapRestoreRequest.ProtoReflect.Descriptor instead.
 func (*MapRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{50}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MapRestoreRequest) GetVolumeId() string {
@@ -2914,7 +2329,7 @@ type MapRestoreResponse struct {
 
 func (x *MapRestoreResponse) Reset() {
 	*x = MapRestoreResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[51]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2926,7 +2341,7 @@ func (x *MapRestoreResponse) String() string {
 func (*MapRestoreResponse) ProtoMessage() {}
 
 func (x *MapRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[51]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2939,7 +2354,7 @@ func (x *MapRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapRestoreResponse.ProtoReflect.Descriptor instead.
 func (*MapRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{51}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MapRestoreResponse) GetBitmap() []byte {
@@ -2959,7 +2374,7 @@ type ReadRestoreRequest struct {
 
 func (x *ReadRestoreRequest) Reset() {
 	*x = ReadRestoreRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[52]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2971,7 +2386,7 @@ func (x *ReadRestoreRequest) String() string {
 func (*ReadRestoreRequest) ProtoMessage() {}
 
 func (x *ReadRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[52]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2984,7 +2399,7 @@ func (x *ReadRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRestoreRequest.ProtoReflect.Descriptor instead.
 func (*ReadRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{52}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ReadRestoreRequest) GetVolumeId() string {
@@ -3010,7 +2425,7 @@ type ReadRestoreResponse struct {
 
 func (x *ReadRestoreResponse) Reset() {
 	*x = ReadRestoreResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[53]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3022,7 +2437,7 @@ func (x *ReadRestoreResponse) String() string {
 func (*ReadRestoreResponse) ProtoMessage() {}
 
 func (x *ReadRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[53]
+	mi := &file_argon_v1_backup_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3035,7 +2450,7 @@ func (x *ReadRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRestoreResponse.ProtoReflect.Descriptor instead.
 func (*ReadRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{53}
+	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ReadRestoreResponse) GetData() []byte {
@@ -3049,49 +2464,10 @@ var File_argon_v1_backup_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_backup_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/backup_service.proto\x12\bargon.v1\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/permission.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x1a\n" +
+	"\x1dargon/v1/backup_service.proto\x12\bargon.v1\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/permission.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x1a\n" +
 	"\x18GenerateBackupKeyRequest\"C\n" +
 	"\x19GenerateBackupKeyResponse\x12&\n" +
-	"\frecovery_key\x18\x01 \x01(\tB\x03\x80\x01\x01R\vrecoveryKey\"\xa9\x02\n" +
-	"\x19CreateBackupTargetRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupTargetSpecR\x04spec\x12%\n" +
-	"\vcredentials\x18\x03 \x01(\tB\x03\x80\x01\x01R\vcredentials\x12-\n" +
-	"\x12credentials_secret\x18\x04 \x01(\tR\x11credentialsSecret\x12&\n" +
-	"\frecovery_key\x18\x05 \x01(\tB\x03\x80\x01\x01R\vrecoveryKey\x12.\n" +
-	"\x13recovery_key_secret\x18\x06 \x01(\tR\x11recoveryKeySecret\x12\x1a\n" +
-	"\bexisting\x18\a \x01(\bR\bexisting\"\x82\x01\n" +
-	"\x1aCreateBackupTargetResponse\x12.\n" +
-	"\x06target\x18\x01 \x01(\v2\x16.argon.v1.BackupTargetR\x06target\x12\x18\n" +
-	"\acreated\x18\x02 \x01(\bR\acreated\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"w\n" +
-	"\x18ListBackupTargetsRequest\x12\x1b\n" +
-	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
-	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\x12\x1f\n" +
-	"\vname_prefix\x18\x03 \x01(\tR\n" +
-	"namePrefix\"u\n" +
-	"\x19ListBackupTargetsResponse\x120\n" +
-	"\atargets\x18\x01 \x03(\v2\x16.argon.v1.BackupTargetR\atargets\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\",\n" +
-	"\x16GetBackupTargetRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"I\n" +
-	"\x17GetBackupTargetResponse\x12.\n" +
-	"\x06target\x18\x01 \x01(\v2\x16.argon.v1.BackupTargetR\x06target\"\x8b\x02\n" +
-	"\x16SetBackupTargetRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupTargetSpecR\x04spec\x12;\n" +
-	"\vupdate_mask\x18\x03 \x01(\v2\x1a.google.protobuf.FieldMaskR\n" +
-	"updateMask\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x03R\brevision\x12%\n" +
-	"\vcredentials\x18\x05 \x01(\tB\x03\x80\x01\x01R\vcredentials\x12-\n" +
-	"\x12credentials_secret\x18\x06 \x01(\tR\x11credentialsSecret\"I\n" +
-	"\x17SetBackupTargetResponse\x12.\n" +
-	"\x06target\x18\x01 \x01(\v2\x16.argon.v1.BackupTargetR\x06target\"K\n" +
-	"\x19RemoveBackupTargetRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\x1c\n" +
-	"\x1aRemoveBackupTargetResponse\"Z\n" +
+	"\frecovery_key\x18\x01 \x01(\tB\x03\x80\x01\x01R\vrecoveryKey\"Z\n" +
 	"\x1cListUncoveredSubjectsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
@@ -3245,20 +2621,10 @@ const file_argon_v1_backup_service_proto_rawDesc = "" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\")\n" +
 	"\x13ReadRestoreResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data2\xc1\x16\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data2\xe0\x11\n" +
 	"\rBackupService\x12y\n" +
 	"\x11GenerateBackupKey\x12\".argon.v1.GenerateBackupKeyRequest\x1a#.argon.v1.GenerateBackupKeyResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-target\x10\x01\x18\x018\x02@\x04\x12|\n" +
-	"\x12CreateBackupTarget\x12#.argon.v1.CreateBackupTargetRequest\x1a$.argon.v1.CreateBackupTargetResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-target\x10\x06\x18\x018\x02@\x04\x12y\n" +
-	"\x11ListBackupTargets\x12\".argon.v1.ListBackupTargetsRequest\x1a#.argon.v1.ListBackupTargetsResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-target\x10\x01\x18\x018\x01@\x01\x12s\n" +
-	"\x0fGetBackupTarget\x12 .argon.v1.GetBackupTargetRequest\x1a!.argon.v1.GetBackupTargetResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-target\x10\x01\x18\x018\x01@\x01\x12s\n" +
-	"\x0fSetBackupTarget\x12 .argon.v1.SetBackupTargetRequest\x1a!.argon.v1.SetBackupTargetResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-target\x10\a\x18\x018\x02@\x04\x12|\n" +
-	"\x12RemoveBackupTarget\x12#.argon.v1.RemoveBackupTargetRequest\x1a$.argon.v1.RemoveBackupTargetResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\rbackup-target\x10\b\x18\x018\x02@\x04\x12s\n" +
+	"\rbackup-target\x10\x01\x18\x018\x02@\x04\x12s\n" +
 	"\x0fRunBackupPolicy\x12 .argon.v1.RunBackupPolicyRequest\x1a!.argon.v1.RunBackupPolicyResponse\"\x1b\x8a\xb5\x18\x17\n" +
 	"\rbackup-policy\x10\x05\x18\x018\x02@\x04\x12\x85\x01\n" +
 	"\x15ListUncoveredSubjects\x12&.argon.v1.ListUncoveredSubjectsRequest\x1a'.argon.v1.ListUncoveredSubjectsResponse\"\x1b\x8a\xb5\x18\x17\n" +
@@ -3317,160 +2683,130 @@ func file_argon_v1_backup_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_backup_service_proto_rawDescData
 }
 
-var file_argon_v1_backup_service_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_argon_v1_backup_service_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_argon_v1_backup_service_proto_goTypes = []any{
 	(*GenerateBackupKeyRequest)(nil),      // 0: argon.v1.GenerateBackupKeyRequest
 	(*GenerateBackupKeyResponse)(nil),     // 1: argon.v1.GenerateBackupKeyResponse
-	(*CreateBackupTargetRequest)(nil),     // 2: argon.v1.CreateBackupTargetRequest
-	(*CreateBackupTargetResponse)(nil),    // 3: argon.v1.CreateBackupTargetResponse
-	(*ListBackupTargetsRequest)(nil),      // 4: argon.v1.ListBackupTargetsRequest
-	(*ListBackupTargetsResponse)(nil),     // 5: argon.v1.ListBackupTargetsResponse
-	(*GetBackupTargetRequest)(nil),        // 6: argon.v1.GetBackupTargetRequest
-	(*GetBackupTargetResponse)(nil),       // 7: argon.v1.GetBackupTargetResponse
-	(*SetBackupTargetRequest)(nil),        // 8: argon.v1.SetBackupTargetRequest
-	(*SetBackupTargetResponse)(nil),       // 9: argon.v1.SetBackupTargetResponse
-	(*RemoveBackupTargetRequest)(nil),     // 10: argon.v1.RemoveBackupTargetRequest
-	(*RemoveBackupTargetResponse)(nil),    // 11: argon.v1.RemoveBackupTargetResponse
-	(*ListUncoveredSubjectsRequest)(nil),  // 12: argon.v1.ListUncoveredSubjectsRequest
-	(*ListUncoveredSubjectsResponse)(nil), // 13: argon.v1.ListUncoveredSubjectsResponse
-	(*RunBackupPolicyRequest)(nil),        // 14: argon.v1.RunBackupPolicyRequest
-	(*RunBackupPolicyResponse)(nil),       // 15: argon.v1.RunBackupPolicyResponse
-	(*BackupView)(nil),                    // 16: argon.v1.BackupView
-	(*CreateBackupRequest)(nil),           // 17: argon.v1.CreateBackupRequest
-	(*CreateBackupResponse)(nil),          // 18: argon.v1.CreateBackupResponse
-	(*ListBackupsRequest)(nil),            // 19: argon.v1.ListBackupsRequest
-	(*ListBackupsResponse)(nil),           // 20: argon.v1.ListBackupsResponse
-	(*GetBackupRequest)(nil),              // 21: argon.v1.GetBackupRequest
-	(*GetBackupResponse)(nil),             // 22: argon.v1.GetBackupResponse
-	(*RemoveBackupRequest)(nil),           // 23: argon.v1.RemoveBackupRequest
-	(*RemoveBackupResponse)(nil),          // 24: argon.v1.RemoveBackupResponse
-	(*RestoreBackupRequest)(nil),          // 25: argon.v1.RestoreBackupRequest
-	(*RestoreBackupResponse)(nil),         // 26: argon.v1.RestoreBackupResponse
-	(*VerifyBackupsRequest)(nil),          // 27: argon.v1.VerifyBackupsRequest
-	(*VerifyBackupsResponse)(nil),         // 28: argon.v1.VerifyBackupsResponse
-	(*PruneBackupsRequest)(nil),           // 29: argon.v1.PruneBackupsRequest
-	(*PruneBackupsResponse)(nil),          // 30: argon.v1.PruneBackupsResponse
-	(*RecoverBackupsRequest)(nil),         // 31: argon.v1.RecoverBackupsRequest
-	(*RecoverBackupsResponse)(nil),        // 32: argon.v1.RecoverBackupsResponse
-	(*BackupFile)(nil),                    // 33: argon.v1.BackupFile
-	(*ListBackupFilesRequest)(nil),        // 34: argon.v1.ListBackupFilesRequest
-	(*ListBackupFilesResponse)(nil),       // 35: argon.v1.ListBackupFilesResponse
-	(*ExtractBackupFileRequest)(nil),      // 36: argon.v1.ExtractBackupFileRequest
-	(*ExtractBackupFileResponse)(nil),     // 37: argon.v1.ExtractBackupFileResponse
-	(*ListBackupJobsRequest)(nil),         // 38: argon.v1.ListBackupJobsRequest
-	(*ListBackupJobsResponse)(nil),        // 39: argon.v1.ListBackupJobsResponse
-	(*GetBackupJobRequest)(nil),           // 40: argon.v1.GetBackupJobRequest
-	(*GetBackupJobResponse)(nil),          // 41: argon.v1.GetBackupJobResponse
-	(*WatchBackupJobRequest)(nil),         // 42: argon.v1.WatchBackupJobRequest
-	(*WatchBackupJobResponse)(nil),        // 43: argon.v1.WatchBackupJobResponse
-	(*CancelBackupJobRequest)(nil),        // 44: argon.v1.CancelBackupJobRequest
-	(*CancelBackupJobResponse)(nil),       // 45: argon.v1.CancelBackupJobResponse
-	(*MapSnapshotRequest)(nil),            // 46: argon.v1.MapSnapshotRequest
-	(*MapSnapshotResponse)(nil),           // 47: argon.v1.MapSnapshotResponse
-	(*ReadSnapshotRequest)(nil),           // 48: argon.v1.ReadSnapshotRequest
-	(*ReadSnapshotResponse)(nil),          // 49: argon.v1.ReadSnapshotResponse
-	(*MapRestoreRequest)(nil),             // 50: argon.v1.MapRestoreRequest
-	(*MapRestoreResponse)(nil),            // 51: argon.v1.MapRestoreResponse
-	(*ReadRestoreRequest)(nil),            // 52: argon.v1.ReadRestoreRequest
-	(*ReadRestoreResponse)(nil),           // 53: argon.v1.ReadRestoreResponse
-	(*BackupTargetSpec)(nil),              // 54: argon.v1.BackupTargetSpec
-	(*BackupTarget)(nil),                  // 55: argon.v1.BackupTarget
-	(*fieldmaskpb.FieldMask)(nil),         // 56: google.protobuf.FieldMask
-	(*BackupSubject)(nil),                 // 57: argon.v1.BackupSubject
-	(*BackupJob)(nil),                     // 58: argon.v1.BackupJob
-	(*Backup)(nil),                        // 59: argon.v1.Backup
-	(*RestoreOptions)(nil),                // 60: argon.v1.RestoreOptions
-	(*timestamppb.Timestamp)(nil),         // 61: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),           // 62: google.protobuf.Duration
-	(BackupJobState)(0),                   // 63: argon.v1.BackupJobState
+	(*ListUncoveredSubjectsRequest)(nil),  // 2: argon.v1.ListUncoveredSubjectsRequest
+	(*ListUncoveredSubjectsResponse)(nil), // 3: argon.v1.ListUncoveredSubjectsResponse
+	(*RunBackupPolicyRequest)(nil),        // 4: argon.v1.RunBackupPolicyRequest
+	(*RunBackupPolicyResponse)(nil),       // 5: argon.v1.RunBackupPolicyResponse
+	(*BackupView)(nil),                    // 6: argon.v1.BackupView
+	(*CreateBackupRequest)(nil),           // 7: argon.v1.CreateBackupRequest
+	(*CreateBackupResponse)(nil),          // 8: argon.v1.CreateBackupResponse
+	(*ListBackupsRequest)(nil),            // 9: argon.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),           // 10: argon.v1.ListBackupsResponse
+	(*GetBackupRequest)(nil),              // 11: argon.v1.GetBackupRequest
+	(*GetBackupResponse)(nil),             // 12: argon.v1.GetBackupResponse
+	(*RemoveBackupRequest)(nil),           // 13: argon.v1.RemoveBackupRequest
+	(*RemoveBackupResponse)(nil),          // 14: argon.v1.RemoveBackupResponse
+	(*RestoreBackupRequest)(nil),          // 15: argon.v1.RestoreBackupRequest
+	(*RestoreBackupResponse)(nil),         // 16: argon.v1.RestoreBackupResponse
+	(*VerifyBackupsRequest)(nil),          // 17: argon.v1.VerifyBackupsRequest
+	(*VerifyBackupsResponse)(nil),         // 18: argon.v1.VerifyBackupsResponse
+	(*PruneBackupsRequest)(nil),           // 19: argon.v1.PruneBackupsRequest
+	(*PruneBackupsResponse)(nil),          // 20: argon.v1.PruneBackupsResponse
+	(*RecoverBackupsRequest)(nil),         // 21: argon.v1.RecoverBackupsRequest
+	(*RecoverBackupsResponse)(nil),        // 22: argon.v1.RecoverBackupsResponse
+	(*BackupFile)(nil),                    // 23: argon.v1.BackupFile
+	(*ListBackupFilesRequest)(nil),        // 24: argon.v1.ListBackupFilesRequest
+	(*ListBackupFilesResponse)(nil),       // 25: argon.v1.ListBackupFilesResponse
+	(*ExtractBackupFileRequest)(nil),      // 26: argon.v1.ExtractBackupFileRequest
+	(*ExtractBackupFileResponse)(nil),     // 27: argon.v1.ExtractBackupFileResponse
+	(*ListBackupJobsRequest)(nil),         // 28: argon.v1.ListBackupJobsRequest
+	(*ListBackupJobsResponse)(nil),        // 29: argon.v1.ListBackupJobsResponse
+	(*GetBackupJobRequest)(nil),           // 30: argon.v1.GetBackupJobRequest
+	(*GetBackupJobResponse)(nil),          // 31: argon.v1.GetBackupJobResponse
+	(*WatchBackupJobRequest)(nil),         // 32: argon.v1.WatchBackupJobRequest
+	(*WatchBackupJobResponse)(nil),        // 33: argon.v1.WatchBackupJobResponse
+	(*CancelBackupJobRequest)(nil),        // 34: argon.v1.CancelBackupJobRequest
+	(*CancelBackupJobResponse)(nil),       // 35: argon.v1.CancelBackupJobResponse
+	(*MapSnapshotRequest)(nil),            // 36: argon.v1.MapSnapshotRequest
+	(*MapSnapshotResponse)(nil),           // 37: argon.v1.MapSnapshotResponse
+	(*ReadSnapshotRequest)(nil),           // 38: argon.v1.ReadSnapshotRequest
+	(*ReadSnapshotResponse)(nil),          // 39: argon.v1.ReadSnapshotResponse
+	(*MapRestoreRequest)(nil),             // 40: argon.v1.MapRestoreRequest
+	(*MapRestoreResponse)(nil),            // 41: argon.v1.MapRestoreResponse
+	(*ReadRestoreRequest)(nil),            // 42: argon.v1.ReadRestoreRequest
+	(*ReadRestoreResponse)(nil),           // 43: argon.v1.ReadRestoreResponse
+	(*BackupSubject)(nil),                 // 44: argon.v1.BackupSubject
+	(*BackupJob)(nil),                     // 45: argon.v1.BackupJob
+	(*Backup)(nil),                        // 46: argon.v1.Backup
+	(*RestoreOptions)(nil),                // 47: argon.v1.RestoreOptions
+	(*timestamppb.Timestamp)(nil),         // 48: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),           // 49: google.protobuf.Duration
+	(BackupJobState)(0),                   // 50: argon.v1.BackupJobState
 }
 var file_argon_v1_backup_service_proto_depIdxs = []int32{
-	54, // 0: argon.v1.CreateBackupTargetRequest.spec:type_name -> argon.v1.BackupTargetSpec
-	55, // 1: argon.v1.CreateBackupTargetResponse.target:type_name -> argon.v1.BackupTarget
-	55, // 2: argon.v1.ListBackupTargetsResponse.targets:type_name -> argon.v1.BackupTarget
-	55, // 3: argon.v1.GetBackupTargetResponse.target:type_name -> argon.v1.BackupTarget
-	54, // 4: argon.v1.SetBackupTargetRequest.spec:type_name -> argon.v1.BackupTargetSpec
-	56, // 5: argon.v1.SetBackupTargetRequest.update_mask:type_name -> google.protobuf.FieldMask
-	55, // 6: argon.v1.SetBackupTargetResponse.target:type_name -> argon.v1.BackupTarget
-	57, // 7: argon.v1.ListUncoveredSubjectsResponse.subjects:type_name -> argon.v1.BackupSubject
-	58, // 8: argon.v1.RunBackupPolicyResponse.jobs:type_name -> argon.v1.BackupJob
-	59, // 9: argon.v1.BackupView.backup:type_name -> argon.v1.Backup
-	58, // 10: argon.v1.CreateBackupResponse.job:type_name -> argon.v1.BackupJob
-	16, // 11: argon.v1.ListBackupsResponse.backups:type_name -> argon.v1.BackupView
-	16, // 12: argon.v1.GetBackupResponse.backup:type_name -> argon.v1.BackupView
-	60, // 13: argon.v1.RestoreBackupRequest.options:type_name -> argon.v1.RestoreOptions
-	58, // 14: argon.v1.RestoreBackupResponse.job:type_name -> argon.v1.BackupJob
-	58, // 15: argon.v1.VerifyBackupsResponse.job:type_name -> argon.v1.BackupJob
-	58, // 16: argon.v1.PruneBackupsResponse.job:type_name -> argon.v1.BackupJob
-	61, // 17: argon.v1.RecoverBackupsRequest.before:type_name -> google.protobuf.Timestamp
-	60, // 18: argon.v1.RecoverBackupsRequest.options:type_name -> argon.v1.RestoreOptions
-	62, // 19: argon.v1.RecoverBackupsRequest.start_timeout:type_name -> google.protobuf.Duration
-	58, // 20: argon.v1.RecoverBackupsResponse.job:type_name -> argon.v1.BackupJob
-	61, // 21: argon.v1.BackupFile.modified:type_name -> google.protobuf.Timestamp
-	33, // 22: argon.v1.ListBackupFilesResponse.files:type_name -> argon.v1.BackupFile
-	33, // 23: argon.v1.ExtractBackupFileResponse.file:type_name -> argon.v1.BackupFile
-	63, // 24: argon.v1.ListBackupJobsRequest.states:type_name -> argon.v1.BackupJobState
-	58, // 25: argon.v1.ListBackupJobsResponse.jobs:type_name -> argon.v1.BackupJob
-	58, // 26: argon.v1.GetBackupJobResponse.job:type_name -> argon.v1.BackupJob
-	58, // 27: argon.v1.WatchBackupJobResponse.job:type_name -> argon.v1.BackupJob
-	58, // 28: argon.v1.CancelBackupJobResponse.job:type_name -> argon.v1.BackupJob
-	0,  // 29: argon.v1.BackupService.GenerateBackupKey:input_type -> argon.v1.GenerateBackupKeyRequest
-	2,  // 30: argon.v1.BackupService.CreateBackupTarget:input_type -> argon.v1.CreateBackupTargetRequest
-	4,  // 31: argon.v1.BackupService.ListBackupTargets:input_type -> argon.v1.ListBackupTargetsRequest
-	6,  // 32: argon.v1.BackupService.GetBackupTarget:input_type -> argon.v1.GetBackupTargetRequest
-	8,  // 33: argon.v1.BackupService.SetBackupTarget:input_type -> argon.v1.SetBackupTargetRequest
-	10, // 34: argon.v1.BackupService.RemoveBackupTarget:input_type -> argon.v1.RemoveBackupTargetRequest
-	14, // 35: argon.v1.BackupService.RunBackupPolicy:input_type -> argon.v1.RunBackupPolicyRequest
-	12, // 36: argon.v1.BackupService.ListUncoveredSubjects:input_type -> argon.v1.ListUncoveredSubjectsRequest
-	17, // 37: argon.v1.BackupService.CreateBackup:input_type -> argon.v1.CreateBackupRequest
-	19, // 38: argon.v1.BackupService.ListBackups:input_type -> argon.v1.ListBackupsRequest
-	21, // 39: argon.v1.BackupService.GetBackup:input_type -> argon.v1.GetBackupRequest
-	23, // 40: argon.v1.BackupService.RemoveBackup:input_type -> argon.v1.RemoveBackupRequest
-	25, // 41: argon.v1.BackupService.RestoreBackup:input_type -> argon.v1.RestoreBackupRequest
-	27, // 42: argon.v1.BackupService.VerifyBackups:input_type -> argon.v1.VerifyBackupsRequest
-	29, // 43: argon.v1.BackupService.PruneBackups:input_type -> argon.v1.PruneBackupsRequest
-	31, // 44: argon.v1.BackupService.RecoverBackups:input_type -> argon.v1.RecoverBackupsRequest
-	34, // 45: argon.v1.BackupService.ListBackupFiles:input_type -> argon.v1.ListBackupFilesRequest
-	36, // 46: argon.v1.BackupService.ExtractBackupFile:input_type -> argon.v1.ExtractBackupFileRequest
-	38, // 47: argon.v1.BackupService.ListBackupJobs:input_type -> argon.v1.ListBackupJobsRequest
-	40, // 48: argon.v1.BackupService.GetBackupJob:input_type -> argon.v1.GetBackupJobRequest
-	42, // 49: argon.v1.BackupService.WatchBackupJob:input_type -> argon.v1.WatchBackupJobRequest
-	44, // 50: argon.v1.BackupService.CancelBackupJob:input_type -> argon.v1.CancelBackupJobRequest
-	46, // 51: argon.v1.BackupService.MapSnapshot:input_type -> argon.v1.MapSnapshotRequest
-	48, // 52: argon.v1.BackupService.ReadSnapshot:input_type -> argon.v1.ReadSnapshotRequest
-	50, // 53: argon.v1.BackupService.MapRestore:input_type -> argon.v1.MapRestoreRequest
-	52, // 54: argon.v1.BackupService.ReadRestore:input_type -> argon.v1.ReadRestoreRequest
-	1,  // 55: argon.v1.BackupService.GenerateBackupKey:output_type -> argon.v1.GenerateBackupKeyResponse
-	3,  // 56: argon.v1.BackupService.CreateBackupTarget:output_type -> argon.v1.CreateBackupTargetResponse
-	5,  // 57: argon.v1.BackupService.ListBackupTargets:output_type -> argon.v1.ListBackupTargetsResponse
-	7,  // 58: argon.v1.BackupService.GetBackupTarget:output_type -> argon.v1.GetBackupTargetResponse
-	9,  // 59: argon.v1.BackupService.SetBackupTarget:output_type -> argon.v1.SetBackupTargetResponse
-	11, // 60: argon.v1.BackupService.RemoveBackupTarget:output_type -> argon.v1.RemoveBackupTargetResponse
-	15, // 61: argon.v1.BackupService.RunBackupPolicy:output_type -> argon.v1.RunBackupPolicyResponse
-	13, // 62: argon.v1.BackupService.ListUncoveredSubjects:output_type -> argon.v1.ListUncoveredSubjectsResponse
-	18, // 63: argon.v1.BackupService.CreateBackup:output_type -> argon.v1.CreateBackupResponse
-	20, // 64: argon.v1.BackupService.ListBackups:output_type -> argon.v1.ListBackupsResponse
-	22, // 65: argon.v1.BackupService.GetBackup:output_type -> argon.v1.GetBackupResponse
-	24, // 66: argon.v1.BackupService.RemoveBackup:output_type -> argon.v1.RemoveBackupResponse
-	26, // 67: argon.v1.BackupService.RestoreBackup:output_type -> argon.v1.RestoreBackupResponse
-	28, // 68: argon.v1.BackupService.VerifyBackups:output_type -> argon.v1.VerifyBackupsResponse
-	30, // 69: argon.v1.BackupService.PruneBackups:output_type -> argon.v1.PruneBackupsResponse
-	32, // 70: argon.v1.BackupService.RecoverBackups:output_type -> argon.v1.RecoverBackupsResponse
-	35, // 71: argon.v1.BackupService.ListBackupFiles:output_type -> argon.v1.ListBackupFilesResponse
-	37, // 72: argon.v1.BackupService.ExtractBackupFile:output_type -> argon.v1.ExtractBackupFileResponse
-	39, // 73: argon.v1.BackupService.ListBackupJobs:output_type -> argon.v1.ListBackupJobsResponse
-	41, // 74: argon.v1.BackupService.GetBackupJob:output_type -> argon.v1.GetBackupJobResponse
-	43, // 75: argon.v1.BackupService.WatchBackupJob:output_type -> argon.v1.WatchBackupJobResponse
-	45, // 76: argon.v1.BackupService.CancelBackupJob:output_type -> argon.v1.CancelBackupJobResponse
-	47, // 77: argon.v1.BackupService.MapSnapshot:output_type -> argon.v1.MapSnapshotResponse
-	49, // 78: argon.v1.BackupService.ReadSnapshot:output_type -> argon.v1.ReadSnapshotResponse
-	51, // 79: argon.v1.BackupService.MapRestore:output_type -> argon.v1.MapRestoreResponse
-	53, // 80: argon.v1.BackupService.ReadRestore:output_type -> argon.v1.ReadRestoreResponse
-	55, // [55:81] is the sub-list for method output_type
-	29, // [29:55] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	44, // 0: argon.v1.ListUncoveredSubjectsResponse.subjects:type_name -> argon.v1.BackupSubject
+	45, // 1: argon.v1.RunBackupPolicyResponse.jobs:type_name -> argon.v1.BackupJob
+	46, // 2: argon.v1.BackupView.backup:type_name -> argon.v1.Backup
+	45, // 3: argon.v1.CreateBackupResponse.job:type_name -> argon.v1.BackupJob
+	6,  // 4: argon.v1.ListBackupsResponse.backups:type_name -> argon.v1.BackupView
+	6,  // 5: argon.v1.GetBackupResponse.backup:type_name -> argon.v1.BackupView
+	47, // 6: argon.v1.RestoreBackupRequest.options:type_name -> argon.v1.RestoreOptions
+	45, // 7: argon.v1.RestoreBackupResponse.job:type_name -> argon.v1.BackupJob
+	45, // 8: argon.v1.VerifyBackupsResponse.job:type_name -> argon.v1.BackupJob
+	45, // 9: argon.v1.PruneBackupsResponse.job:type_name -> argon.v1.BackupJob
+	48, // 10: argon.v1.RecoverBackupsRequest.before:type_name -> google.protobuf.Timestamp
+	47, // 11: argon.v1.RecoverBackupsRequest.options:type_name -> argon.v1.RestoreOptions
+	49, // 12: argon.v1.RecoverBackupsRequest.start_timeout:type_name -> google.protobuf.Duration
+	45, // 13: argon.v1.RecoverBackupsResponse.job:type_name -> argon.v1.BackupJob
+	48, // 14: argon.v1.BackupFile.modified:type_name -> google.protobuf.Timestamp
+	23, // 15: argon.v1.ListBackupFilesResponse.files:type_name -> argon.v1.BackupFile
+	23, // 16: argon.v1.ExtractBackupFileResponse.file:type_name -> argon.v1.BackupFile
+	50, // 17: argon.v1.ListBackupJobsRequest.states:type_name -> argon.v1.BackupJobState
+	45, // 18: argon.v1.ListBackupJobsResponse.jobs:type_name -> argon.v1.BackupJob
+	45, // 19: argon.v1.GetBackupJobResponse.job:type_name -> argon.v1.BackupJob
+	45, // 20: argon.v1.WatchBackupJobResponse.job:type_name -> argon.v1.BackupJob
+	45, // 21: argon.v1.CancelBackupJobResponse.job:type_name -> argon.v1.BackupJob
+	0,  // 22: argon.v1.BackupService.GenerateBackupKey:input_type -> argon.v1.GenerateBackupKeyRequest
+	4,  // 23: argon.v1.BackupService.RunBackupPolicy:input_type -> argon.v1.RunBackupPolicyRequest
+	2,  // 24: argon.v1.BackupService.ListUncoveredSubjects:input_type -> argon.v1.ListUncoveredSubjectsRequest
+	7,  // 25: argon.v1.BackupService.CreateBackup:input_type -> argon.v1.CreateBackupRequest
+	9,  // 26: argon.v1.BackupService.ListBackups:input_type -> argon.v1.ListBackupsRequest
+	11, // 27: argon.v1.BackupService.GetBackup:input_type -> argon.v1.GetBackupRequest
+	13, // 28: argon.v1.BackupService.RemoveBackup:input_type -> argon.v1.RemoveBackupRequest
+	15, // 29: argon.v1.BackupService.RestoreBackup:input_type -> argon.v1.RestoreBackupRequest
+	17, // 30: argon.v1.BackupService.VerifyBackups:input_type -> argon.v1.VerifyBackupsRequest
+	19, // 31: argon.v1.BackupService.PruneBackups:input_type -> argon.v1.PruneBackupsRequest
+	21, // 32: argon.v1.BackupService.RecoverBackups:input_type -> argon.v1.RecoverBackupsRequest
+	24, // 33: argon.v1.BackupService.ListBackupFiles:input_type -> argon.v1.ListBackupFilesRequest
+	26, // 34: argon.v1.BackupService.ExtractBackupFile:input_type -> argon.v1.ExtractBackupFileRequest
+	28, // 35: argon.v1.BackupService.ListBackupJobs:input_type -> argon.v1.ListBackupJobsRequest
+	30, // 36: argon.v1.BackupService.GetBackupJob:input_type -> argon.v1.GetBackupJobRequest
+	32, // 37: argon.v1.BackupService.WatchBackupJob:input_type -> argon.v1.WatchBackupJobRequest
+	34, // 38: argon.v1.BackupService.CancelBackupJob:input_type -> argon.v1.CancelBackupJobRequest
+	36, // 39: argon.v1.BackupService.MapSnapshot:input_type -> argon.v1.MapSnapshotRequest
+	38, // 40: argon.v1.BackupService.ReadSnapshot:input_type -> argon.v1.ReadSnapshotRequest
+	40, // 41: argon.v1.BackupService.MapRestore:input_type -> argon.v1.MapRestoreRequest
+	42, // 42: argon.v1.BackupService.ReadRestore:input_type -> argon.v1.ReadRestoreRequest
+	1,  // 43: argon.v1.BackupService.GenerateBackupKey:output_type -> argon.v1.GenerateBackupKeyResponse
+	5,  // 44: argon.v1.BackupService.RunBackupPolicy:output_type -> argon.v1.RunBackupPolicyResponse
+	3,  // 45: argon.v1.BackupService.ListUncoveredSubjects:output_type -> argon.v1.ListUncoveredSubjectsResponse
+	8,  // 46: argon.v1.BackupService.CreateBackup:output_type -> argon.v1.CreateBackupResponse
+	10, // 47: argon.v1.BackupService.ListBackups:output_type -> argon.v1.ListBackupsResponse
+	12, // 48: argon.v1.BackupService.GetBackup:output_type -> argon.v1.GetBackupResponse
+	14, // 49: argon.v1.BackupService.RemoveBackup:output_type -> argon.v1.RemoveBackupResponse
+	16, // 50: argon.v1.BackupService.RestoreBackup:output_type -> argon.v1.RestoreBackupResponse
+	18, // 51: argon.v1.BackupService.VerifyBackups:output_type -> argon.v1.VerifyBackupsResponse
+	20, // 52: argon.v1.BackupService.PruneBackups:output_type -> argon.v1.PruneBackupsResponse
+	22, // 53: argon.v1.BackupService.RecoverBackups:output_type -> argon.v1.RecoverBackupsResponse
+	25, // 54: argon.v1.BackupService.ListBackupFiles:output_type -> argon.v1.ListBackupFilesResponse
+	27, // 55: argon.v1.BackupService.ExtractBackupFile:output_type -> argon.v1.ExtractBackupFileResponse
+	29, // 56: argon.v1.BackupService.ListBackupJobs:output_type -> argon.v1.ListBackupJobsResponse
+	31, // 57: argon.v1.BackupService.GetBackupJob:output_type -> argon.v1.GetBackupJobResponse
+	33, // 58: argon.v1.BackupService.WatchBackupJob:output_type -> argon.v1.WatchBackupJobResponse
+	35, // 59: argon.v1.BackupService.CancelBackupJob:output_type -> argon.v1.CancelBackupJobResponse
+	37, // 60: argon.v1.BackupService.MapSnapshot:output_type -> argon.v1.MapSnapshotResponse
+	39, // 61: argon.v1.BackupService.ReadSnapshot:output_type -> argon.v1.ReadSnapshotResponse
+	41, // 62: argon.v1.BackupService.MapRestore:output_type -> argon.v1.MapRestoreResponse
+	43, // 63: argon.v1.BackupService.ReadRestore:output_type -> argon.v1.ReadRestoreResponse
+	43, // [43:64] is the sub-list for method output_type
+	22, // [22:43] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_backup_service_proto_init() }
@@ -3486,7 +2822,7 @@ func file_argon_v1_backup_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_backup_service_proto_rawDesc), len(file_argon_v1_backup_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   54,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

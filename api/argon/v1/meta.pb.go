@@ -57,7 +57,10 @@ type Meta struct {
 	Generation int64 `protobuf:"varint,11,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The resource has been deleted, and remains until its cleanup has finished. Only the kinds in Resource
 	// have it. Not stored.
-	Deleting      bool `protobuf:"varint,12,opt,name=deleting,proto3" json:"deleting,omitempty"`
+	Deleting bool `protobuf:"varint,12,opt,name=deleting,proto3" json:"deleting,omitempty"`
+	// What has created the resource and maintains it, such as "store ceph". Documents cannot define such a
+	// resource. Only the kinds in Resource have it. Not stored.
+	ManagedBy     string `protobuf:"bytes,13,opt,name=managed_by,json=managedBy,proto3" json:"managed_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -174,6 +177,13 @@ func (x *Meta) GetDeleting() bool {
 		return x.Deleting
 	}
 	return false
+}
+
+func (x *Meta) GetManagedBy() string {
+	if x != nil {
+		return x.ManagedBy
+	}
+	return ""
 }
 
 // Change records who changed a record.
@@ -386,7 +396,7 @@ var File_argon_v1_meta_proto protoreflect.FileDescriptor
 
 const file_argon_v1_meta_proto_rawDesc = "" +
 	"\n" +
-	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfb\x03\n" +
+	"\x13argon/v1/meta.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9a\x04\n" +
 	"\x04Meta\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -403,7 +413,9 @@ const file_argon_v1_meta_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\v \x01(\x03R\n" +
 	"generation\x12\x1a\n" +
-	"\bdeleting\x18\f \x01(\bR\bdeleting\x1a9\n" +
+	"\bdeleting\x18\f \x01(\bR\bdeleting\x12\x1d\n" +
+	"\n" +
+	"managed_by\x18\r \x01(\tR\tmanagedBy\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"m\n" +

@@ -166,7 +166,7 @@ type NotifierSpec struct {
 	WebhookUrl string `protobuf:"bytes,1,opt,name=webhook_url,json=webhookUrl,proto3" json:"webhook_url,omitempty"`
 	// HOST:PORT.
 	SmtpServer string `protobuf:"bytes,2,opt,name=smtp_server,json=smtpServer,proto3" json:"smtp_server,omitempty"`
-	// The user who logs in to the SMTP server.
+	// The user name for SMTP authentication.
 	SmtpUser string `protobuf:"bytes,3,opt,name=smtp_user,json=smtpUser,proto3" json:"smtp_user,omitempty"`
 	// The email address of the sender.
 	From string `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`

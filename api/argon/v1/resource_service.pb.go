@@ -37,6 +37,10 @@ type Resource struct {
 	//	*Resource_FirewallRule
 	//	*Resource_FloatingIp
 	//	*Resource_Notifier
+	//	*Resource_Project
+	//	*Resource_User
+	//	*Resource_BackupTarget
+	//	*Resource_Secret
 	Kind          isResource_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -142,6 +146,42 @@ func (x *Resource) GetNotifier() *Notifier {
 	return nil
 }
 
+func (x *Resource) GetProject() *Project {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Project); ok {
+			return x.Project
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetUser() *User {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_User); ok {
+			return x.User
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetBackupTarget() *BackupTarget {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_BackupTarget); ok {
+			return x.BackupTarget
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetSecret() *Secret {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Secret); ok {
+			return x.Secret
+		}
+	}
+	return nil
+}
+
 type isResource_Kind interface {
 	isResource_Kind()
 }
@@ -174,6 +214,22 @@ type Resource_Notifier struct {
 	Notifier *Notifier `protobuf:"bytes,7,opt,name=notifier,proto3,oneof"`
 }
 
+type Resource_Project struct {
+	Project *Project `protobuf:"bytes,8,opt,name=project,proto3,oneof"`
+}
+
+type Resource_User struct {
+	User *User `protobuf:"bytes,9,opt,name=user,proto3,oneof"`
+}
+
+type Resource_BackupTarget struct {
+	BackupTarget *BackupTarget `protobuf:"bytes,10,opt,name=backup_target,json=backupTarget,proto3,oneof"`
+}
+
+type Resource_Secret struct {
+	Secret *Secret `protobuf:"bytes,11,opt,name=secret,proto3,oneof"`
+}
+
 func (*Resource_DevicePool) isResource_Kind() {}
 
 func (*Resource_BackupPolicy) isResource_Kind() {}
@@ -187,6 +243,14 @@ func (*Resource_FirewallRule) isResource_Kind() {}
 func (*Resource_FloatingIp) isResource_Kind() {}
 
 func (*Resource_Notifier) isResource_Kind() {}
+
+func (*Resource_Project) isResource_Kind() {}
+
+func (*Resource_User) isResource_Kind() {}
+
+func (*Resource_BackupTarget) isResource_Kind() {}
+
+func (*Resource_Secret) isResource_Kind() {}
 
 type GetResourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -726,9 +790,11 @@ func (x *UpdateResourceRequest) GetNewName() string {
 }
 
 type UpdateResourceResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Resource      *Resource              `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
-	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Resource *Resource              `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
+	Warnings []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// The new revision of each running app whose rolling update the call has started, by name.
+	UpdatedApps   map[string]uint32 `protobuf:"bytes,3,rep,name=updated_apps,json=updatedApps,proto3" json:"updated_apps,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -773,6 +839,13 @@ func (x *UpdateResourceResponse) GetResource() *Resource {
 func (x *UpdateResourceResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateResourceResponse) GetUpdatedApps() map[string]uint32 {
+	if x != nil {
+		return x.UpdatedApps
 	}
 	return nil
 }
@@ -894,7 +967,7 @@ var File_argon_v1_resource_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x19argon/v1/permission.proto\x1a google/protobuf/field_mask.proto\"\x8c\x03\n" +
+	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a google/protobuf/field_mask.proto\"\xcc\x04\n" +
 	"\bResource\x127\n" +
 	"\vdevice_pool\x18\x01 \x01(\v2\x14.argon.v1.DevicePoolH\x00R\n" +
 	"devicePool\x12=\n" +
@@ -904,7 +977,12 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\rfirewall_rule\x18\x05 \x01(\v2\x16.argon.v1.FirewallRuleH\x00R\ffirewallRule\x127\n" +
 	"\vfloating_ip\x18\x06 \x01(\v2\x14.argon.v1.FloatingIPH\x00R\n" +
 	"floatingIp\x120\n" +
-	"\bnotifier\x18\a \x01(\v2\x12.argon.v1.NotifierH\x00R\bnotifierB\x06\n" +
+	"\bnotifier\x18\a \x01(\v2\x12.argon.v1.NotifierH\x00R\bnotifier\x12-\n" +
+	"\aproject\x18\b \x01(\v2\x11.argon.v1.ProjectH\x00R\aproject\x12$\n" +
+	"\x04user\x18\t \x01(\v2\x0e.argon.v1.UserH\x00R\x04user\x12=\n" +
+	"\rbackup_target\x18\n" +
+	" \x01(\v2\x16.argon.v1.BackupTargetH\x00R\fbackupTarget\x12*\n" +
+	"\x06secret\x18\v \x01(\v2\x10.argon.v1.SecretH\x00R\x06secretB\x06\n" +
 	"\x04kind\"<\n" +
 	"\x12GetResourceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
@@ -952,10 +1030,14 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x03 \x01(\tR\trequestId\x12#\n" +
 	"\rvalidate_only\x18\x04 \x01(\bR\fvalidateOnly\x12\x19\n" +
-	"\bnew_name\x18\x05 \x01(\tR\anewName\"d\n" +
+	"\bnew_name\x18\x05 \x01(\tR\anewName\"\xfa\x01\n" +
 	"\x16UpdateResourceResponse\x12.\n" +
 	"\bresource\x18\x01 \x01(\v2\x12.argon.v1.ResourceR\bresource\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x9f\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12T\n" +
+	"\fupdated_apps\x18\x03 \x03(\v21.argon.v1.UpdateResourceResponse.UpdatedAppsEntryR\vupdatedApps\x1a>\n" +
+	"\x10UpdatedAppsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\x9f\x01\n" +
 	"\x15DeleteResourceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -990,7 +1072,7 @@ func file_argon_v1_resource_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_resource_service_proto_rawDescData
 }
 
-var file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_argon_v1_resource_service_proto_goTypes = []any{
 	(*Resource)(nil),               // 0: argon.v1.Resource
 	(*GetResourceRequest)(nil),     // 1: argon.v1.GetResourceRequest
@@ -1007,50 +1089,60 @@ var file_argon_v1_resource_service_proto_goTypes = []any{
 	(*DeleteResourceResponse)(nil), // 12: argon.v1.DeleteResourceResponse
 	nil,                            // 13: argon.v1.ListResourcesRequest.SelectorEntry
 	nil,                            // 14: argon.v1.WatchResourcesRequest.SelectorEntry
-	(*DevicePool)(nil),             // 15: argon.v1.DevicePool
-	(*BackupPolicy)(nil),           // 16: argon.v1.BackupPolicy
-	(*Group)(nil),                  // 17: argon.v1.Group
-	(*Network)(nil),                // 18: argon.v1.Network
-	(*FirewallRule)(nil),           // 19: argon.v1.FirewallRule
-	(*FloatingIP)(nil),             // 20: argon.v1.FloatingIP
-	(*Notifier)(nil),               // 21: argon.v1.Notifier
-	(*fieldmaskpb.FieldMask)(nil),  // 22: google.protobuf.FieldMask
+	nil,                            // 15: argon.v1.UpdateResourceResponse.UpdatedAppsEntry
+	(*DevicePool)(nil),             // 16: argon.v1.DevicePool
+	(*BackupPolicy)(nil),           // 17: argon.v1.BackupPolicy
+	(*Group)(nil),                  // 18: argon.v1.Group
+	(*Network)(nil),                // 19: argon.v1.Network
+	(*FirewallRule)(nil),           // 20: argon.v1.FirewallRule
+	(*FloatingIP)(nil),             // 21: argon.v1.FloatingIP
+	(*Notifier)(nil),               // 22: argon.v1.Notifier
+	(*Project)(nil),                // 23: argon.v1.Project
+	(*User)(nil),                   // 24: argon.v1.User
+	(*BackupTarget)(nil),           // 25: argon.v1.BackupTarget
+	(*Secret)(nil),                 // 26: argon.v1.Secret
+	(*fieldmaskpb.FieldMask)(nil),  // 27: google.protobuf.FieldMask
 }
 var file_argon_v1_resource_service_proto_depIdxs = []int32{
-	15, // 0: argon.v1.Resource.device_pool:type_name -> argon.v1.DevicePool
-	16, // 1: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
-	17, // 2: argon.v1.Resource.group:type_name -> argon.v1.Group
-	18, // 3: argon.v1.Resource.network:type_name -> argon.v1.Network
-	19, // 4: argon.v1.Resource.firewall_rule:type_name -> argon.v1.FirewallRule
-	20, // 5: argon.v1.Resource.floating_ip:type_name -> argon.v1.FloatingIP
-	21, // 6: argon.v1.Resource.notifier:type_name -> argon.v1.Notifier
-	0,  // 7: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
-	13, // 8: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
-	0,  // 9: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
-	14, // 10: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
-	0,  // 11: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
-	0,  // 12: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
-	0,  // 13: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
-	0,  // 14: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
-	22, // 15: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
-	0,  // 16: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
-	1,  // 17: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
-	3,  // 18: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
-	5,  // 19: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
-	7,  // 20: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
-	9,  // 21: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
-	11, // 22: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
-	2,  // 23: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
-	4,  // 24: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
-	6,  // 25: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
-	8,  // 26: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
-	10, // 27: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
-	12, // 28: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
-	23, // [23:29] is the sub-list for method output_type
-	17, // [17:23] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	16, // 0: argon.v1.Resource.device_pool:type_name -> argon.v1.DevicePool
+	17, // 1: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
+	18, // 2: argon.v1.Resource.group:type_name -> argon.v1.Group
+	19, // 3: argon.v1.Resource.network:type_name -> argon.v1.Network
+	20, // 4: argon.v1.Resource.firewall_rule:type_name -> argon.v1.FirewallRule
+	21, // 5: argon.v1.Resource.floating_ip:type_name -> argon.v1.FloatingIP
+	22, // 6: argon.v1.Resource.notifier:type_name -> argon.v1.Notifier
+	23, // 7: argon.v1.Resource.project:type_name -> argon.v1.Project
+	24, // 8: argon.v1.Resource.user:type_name -> argon.v1.User
+	25, // 9: argon.v1.Resource.backup_target:type_name -> argon.v1.BackupTarget
+	26, // 10: argon.v1.Resource.secret:type_name -> argon.v1.Secret
+	0,  // 11: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
+	13, // 12: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
+	0,  // 13: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
+	14, // 14: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
+	0,  // 15: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
+	0,  // 16: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
+	0,  // 17: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
+	0,  // 18: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
+	27, // 19: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
+	0,  // 20: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
+	15, // 21: argon.v1.UpdateResourceResponse.updated_apps:type_name -> argon.v1.UpdateResourceResponse.UpdatedAppsEntry
+	1,  // 22: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
+	3,  // 23: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
+	5,  // 24: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
+	7,  // 25: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
+	9,  // 26: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
+	11, // 27: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
+	2,  // 28: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
+	4,  // 29: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
+	6,  // 30: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
+	8,  // 31: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
+	10, // 32: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
+	12, // 33: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
+	28, // [28:34] is the sub-list for method output_type
+	22, // [22:28] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_resource_service_proto_init() }
@@ -1066,6 +1158,7 @@ func file_argon_v1_resource_service_proto_init() {
 	file_argon_v1_network_proto_init()
 	file_argon_v1_notifier_service_proto_init()
 	file_argon_v1_permission_proto_init()
+	file_argon_v1_secret_proto_init()
 	file_argon_v1_resource_service_proto_msgTypes[0].OneofWrappers = []any{
 		(*Resource_DevicePool)(nil),
 		(*Resource_BackupPolicy)(nil),
@@ -1074,6 +1167,10 @@ func file_argon_v1_resource_service_proto_init() {
 		(*Resource_FirewallRule)(nil),
 		(*Resource_FloatingIp)(nil),
 		(*Resource_Notifier)(nil),
+		(*Resource_Project)(nil),
+		(*Resource_User)(nil),
+		(*Resource_BackupTarget)(nil),
+		(*Resource_Secret)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1081,7 +1178,7 @@ func file_argon_v1_resource_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_resource_service_proto_rawDesc), len(file_argon_v1_resource_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -249,6 +249,22 @@ var file_argon_v1_rules_proto_extTypes = []protoimpl.ExtensionInfo{
 		Tag:           "varint,50005,opt,name=immutable",
 		Filename:      "argon/v1/rules.proto",
 	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*bool)(nil),
+		Field:         50006,
+		Name:          "argon.v1.create_only",
+		Tag:           "varint,50006,opt,name=create_only",
+		Filename:      "argon/v1/rules.proto",
+	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*string)(nil),
+		Field:         50007,
+		Name:          "argon.v1.secret_for",
+		Tag:           "bytes,50007,opt,name=secret_for",
+		Filename:      "argon/v1/rules.proto",
+	},
 }
 
 // Extension fields to descriptorpb.MessageOptions.
@@ -274,6 +290,15 @@ var (
 	//
 	// optional bool immutable = 50005;
 	E_Immutable = &file_argon_v1_rules_proto_extTypes[3]
+	// Declares that a field in a spec directs the creation. It is not stored, and an update cannot set it.
+	//
+	// optional bool create_only = 50006;
+	E_CreateOnly = &file_argon_v1_rules_proto_extTypes[4]
+	// Declares that a string in a spec names a secret in the resource's project, or in the default project. The
+	// secret's value is copied to the given field of the same message. The name is not stored.
+	//
+	// optional string secret_for = 50007;
+	E_SecretFor = &file_argon_v1_rules_proto_extTypes[5]
 )
 
 var File_argon_v1_rules_proto protoreflect.FileDescriptor
@@ -297,7 +322,11 @@ const file_argon_v1_rules_proto_rawDesc = "" +
 	"\x04kind\x12\x1f.google.protobuf.MessageOptions\x18҆\x03 \x01(\v2\x0e.argon.v1.KindR\x04kind:Q\n" +
 	"\trefers_to\x12\x1d.google.protobuf.FieldOptions\x18ӆ\x03 \x01(\v2\x13.argon.v1.ReferenceR\brefersTo:;\n" +
 	"\bcomputed\x12\x1d.google.protobuf.FieldOptions\x18Ԇ\x03 \x01(\bR\bcomputed:=\n" +
-	"\timmutable\x12\x1d.google.protobuf.FieldOptions\x18Ն\x03 \x01(\bR\timmutableB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\timmutable\x12\x1d.google.protobuf.FieldOptions\x18Ն\x03 \x01(\bR\timmutable:@\n" +
+	"\vcreate_only\x12\x1d.google.protobuf.FieldOptions\x18ֆ\x03 \x01(\bR\n" +
+	"createOnly:>\n" +
+	"\n" +
+	"secret_for\x12\x1d.google.protobuf.FieldOptions\x18׆\x03 \x01(\tR\tsecretForB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_rules_proto_rawDescOnce sync.Once
@@ -322,20 +351,22 @@ var file_argon_v1_rules_proto_goTypes = []any{
 	(*descriptorpb.FieldOptions)(nil),   // 5: google.protobuf.FieldOptions
 }
 var file_argon_v1_rules_proto_depIdxs = []int32{
-	3, // 0: argon.v1.Kind.read:type_name -> argon.v1.Permission
-	3, // 1: argon.v1.Kind.write:type_name -> argon.v1.Permission
-	0, // 2: argon.v1.Reference.on_delete:type_name -> argon.v1.OnDelete
-	4, // 3: argon.v1.kind:extendee -> google.protobuf.MessageOptions
-	5, // 4: argon.v1.refers_to:extendee -> google.protobuf.FieldOptions
-	5, // 5: argon.v1.computed:extendee -> google.protobuf.FieldOptions
-	5, // 6: argon.v1.immutable:extendee -> google.protobuf.FieldOptions
-	1, // 7: argon.v1.kind:type_name -> argon.v1.Kind
-	2, // 8: argon.v1.refers_to:type_name -> argon.v1.Reference
-	9, // [9:9] is the sub-list for method output_type
-	9, // [9:9] is the sub-list for method input_type
-	7, // [7:9] is the sub-list for extension type_name
-	3, // [3:7] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	3,  // 0: argon.v1.Kind.read:type_name -> argon.v1.Permission
+	3,  // 1: argon.v1.Kind.write:type_name -> argon.v1.Permission
+	0,  // 2: argon.v1.Reference.on_delete:type_name -> argon.v1.OnDelete
+	4,  // 3: argon.v1.kind:extendee -> google.protobuf.MessageOptions
+	5,  // 4: argon.v1.refers_to:extendee -> google.protobuf.FieldOptions
+	5,  // 5: argon.v1.computed:extendee -> google.protobuf.FieldOptions
+	5,  // 6: argon.v1.immutable:extendee -> google.protobuf.FieldOptions
+	5,  // 7: argon.v1.create_only:extendee -> google.protobuf.FieldOptions
+	5,  // 8: argon.v1.secret_for:extendee -> google.protobuf.FieldOptions
+	1,  // 9: argon.v1.kind:type_name -> argon.v1.Kind
+	2,  // 10: argon.v1.refers_to:type_name -> argon.v1.Reference
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	9,  // [9:11] is the sub-list for extension type_name
+	3,  // [3:9] is the sub-list for extension extendee
+	0,  // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_rules_proto_init() }
@@ -351,7 +382,7 @@ func file_argon_v1_rules_proto_init() {
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_rules_proto_rawDesc), len(file_argon_v1_rules_proto_rawDesc)),
 			NumEnums:      1,
 			NumMessages:   2,
-			NumExtensions: 4,
+			NumExtensions: 6,
 			NumServices:   0,
 		},
 		GoTypes:           file_argon_v1_rules_proto_goTypes,

@@ -23,426 +23,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type SecretView struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The record without its values' content.
-	Secret *Secret `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"`
-	// The names of the apps that use the secret.
-	Apps []string `protobuf:"bytes,2,rep,name=apps,proto3" json:"apps,omitempty"`
-	// The names of the machines that use the secret. They get a new value at their next start.
-	Machines      []string `protobuf:"bytes,3,rep,name=machines,proto3" json:"machines,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SecretView) Reset() {
-	*x = SecretView{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SecretView) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SecretView) ProtoMessage() {}
-
-func (x *SecretView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SecretView.ProtoReflect.Descriptor instead.
-func (*SecretView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *SecretView) GetSecret() *Secret {
-	if x != nil {
-		return x.Secret
-	}
-	return nil
-}
-
-func (x *SecretView) GetApps() []string {
-	if x != nil {
-		return x.Apps
-	}
-	return nil
-}
-
-func (x *SecretView) GetMachines() []string {
-	if x != nil {
-		return x.Machines
-	}
-	return nil
-}
-
-type SetSecretRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// At most 64 KiB.
-	Value []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Labels to set and to remove.
-	Labels       map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	RemoveLabels []string          `protobuf:"bytes,11,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
-	// Accept an empty value, which is otherwise treated as a mistake.
-	AllowEmpty    bool `protobuf:"varint,12,opt,name=allow_empty,json=allowEmpty,proto3" json:"allow_empty,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetSecretRequest) Reset() {
-	*x = SetSecretRequest{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetSecretRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetSecretRequest) ProtoMessage() {}
-
-func (x *SetSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetSecretRequest.ProtoReflect.Descriptor instead.
-func (*SetSecretRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *SetSecretRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetSecretRequest) GetValue() []byte {
-	if x != nil {
-		return x.Value
-	}
-	return nil
-}
-
-func (x *SetSecretRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *SetSecretRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *SetSecretRequest) GetRemoveLabels() []string {
-	if x != nil {
-		return x.RemoveLabels
-	}
-	return nil
-}
-
-func (x *SetSecretRequest) GetAllowEmpty() bool {
-	if x != nil {
-		return x.AllowEmpty
-	}
-	return false
-}
-
-type SetSecretResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Secret *SecretView            `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"`
-	// The secret already had this value, so nothing changed.
-	Unchanged bool `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
-	// The new revision of each running app whose rolling update the call has started, by name.
-	UpdatedApps   map[string]uint32 `protobuf:"bytes,3,rep,name=updated_apps,json=updatedApps,proto3" json:"updated_apps,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetSecretResponse) Reset() {
-	*x = SetSecretResponse{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetSecretResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetSecretResponse) ProtoMessage() {}
-
-func (x *SetSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetSecretResponse.ProtoReflect.Descriptor instead.
-func (*SetSecretResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *SetSecretResponse) GetSecret() *SecretView {
-	if x != nil {
-		return x.Secret
-	}
-	return nil
-}
-
-func (x *SetSecretResponse) GetUnchanged() bool {
-	if x != nil {
-		return x.Unchanged
-	}
-	return false
-}
-
-func (x *SetSecretResponse) GetUpdatedApps() map[string]uint32 {
-	if x != nil {
-		return x.UpdatedApps
-	}
-	return nil
-}
-
-type ListSecretsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The maximum number of results per page, at most 1000. 0 returns all results.
-	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// The next_page_token of the previous page. All other fields must be unchanged.
-	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// Return only objects whose names start with this prefix.
-	NamePrefix    string `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListSecretsRequest) Reset() {
-	*x = ListSecretsRequest{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListSecretsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListSecretsRequest) ProtoMessage() {}
-
-func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListSecretsRequest.ProtoReflect.Descriptor instead.
-func (*ListSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *ListSecretsRequest) GetPageSize() uint32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-func (x *ListSecretsRequest) GetPageToken() string {
-	if x != nil {
-		return x.PageToken
-	}
-	return ""
-}
-
-func (x *ListSecretsRequest) GetNamePrefix() string {
-	if x != nil {
-		return x.NamePrefix
-	}
-	return ""
-}
-
-type ListSecretsResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Secrets []*SecretView          `protobuf:"bytes,1,rep,name=secrets,proto3" json:"secrets,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListSecretsResponse) Reset() {
-	*x = ListSecretsResponse{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListSecretsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListSecretsResponse) ProtoMessage() {}
-
-func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListSecretsResponse.ProtoReflect.Descriptor instead.
-func (*ListSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *ListSecretsResponse) GetSecrets() []*SecretView {
-	if x != nil {
-		return x.Secrets
-	}
-	return nil
-}
-
-func (x *ListSecretsResponse) GetNextPageToken() string {
-	if x != nil {
-		return x.NextPageToken
-	}
-	return ""
-}
-
-type RemoveSecretRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveSecretRequest) Reset() {
-	*x = RemoveSecretRequest{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveSecretRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveSecretRequest) ProtoMessage() {}
-
-func (x *RemoveSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveSecretRequest.ProtoReflect.Descriptor instead.
-func (*RemoveSecretRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *RemoveSecretRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveSecretRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type RemoveSecretResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveSecretResponse) Reset() {
-	*x = RemoveSecretResponse{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveSecretResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveSecretResponse) ProtoMessage() {}
-
-func (x *RemoveSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveSecretResponse.ProtoReflect.Descriptor instead.
-func (*RemoveSecretResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{6}
-}
-
 type RotateSecretKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the key being replaced, as returned in an earlier response. Set it only to resume an
@@ -454,7 +34,7 @@ type RotateSecretKeyRequest struct {
 
 func (x *RotateSecretKeyRequest) Reset() {
 	*x = RotateSecretKeyRequest{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[7]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -466,7 +46,7 @@ func (x *RotateSecretKeyRequest) String() string {
 func (*RotateSecretKeyRequest) ProtoMessage() {}
 
 func (x *RotateSecretKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[7]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -479,7 +59,7 @@ func (x *RotateSecretKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateSecretKeyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *RotateSecretKeyRequest) GetFrom() string {
@@ -505,7 +85,7 @@ type RotateSecretKeyResponse struct {
 
 func (x *RotateSecretKeyResponse) Reset() {
 	*x = RotateSecretKeyResponse{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[8]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -517,7 +97,7 @@ func (x *RotateSecretKeyResponse) String() string {
 func (*RotateSecretKeyResponse) ProtoMessage() {}
 
 func (x *RotateSecretKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[8]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -530,7 +110,7 @@ func (x *RotateSecretKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateSecretKeyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *RotateSecretKeyResponse) GetWaitsFor() []string {
@@ -570,7 +150,7 @@ type FetchSecretKeyRequest struct {
 
 func (x *FetchSecretKeyRequest) Reset() {
 	*x = FetchSecretKeyRequest{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[9]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -582,7 +162,7 @@ func (x *FetchSecretKeyRequest) String() string {
 func (*FetchSecretKeyRequest) ProtoMessage() {}
 
 func (x *FetchSecretKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[9]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -595,7 +175,7 @@ func (x *FetchSecretKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretKeyRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretKeyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *FetchSecretKeyRequest) GetId() string {
@@ -614,7 +194,7 @@ type FetchSecretKeyResponse struct {
 
 func (x *FetchSecretKeyResponse) Reset() {
 	*x = FetchSecretKeyResponse{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[10]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -626,7 +206,7 @@ func (x *FetchSecretKeyResponse) String() string {
 func (*FetchSecretKeyResponse) ProtoMessage() {}
 
 func (x *FetchSecretKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[10]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -639,7 +219,7 @@ func (x *FetchSecretKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretKeyResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretKeyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *FetchSecretKeyResponse) GetKey() []byte {
@@ -662,7 +242,7 @@ type FetchSecretValueRequest struct {
 
 func (x *FetchSecretValueRequest) Reset() {
 	*x = FetchSecretValueRequest{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[11]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -674,7 +254,7 @@ func (x *FetchSecretValueRequest) String() string {
 func (*FetchSecretValueRequest) ProtoMessage() {}
 
 func (x *FetchSecretValueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[11]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -687,7 +267,7 @@ func (x *FetchSecretValueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretValueRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretValueRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *FetchSecretValueRequest) GetMachineId() string {
@@ -720,7 +300,7 @@ type FetchSecretValueResponse struct {
 
 func (x *FetchSecretValueResponse) Reset() {
 	*x = FetchSecretValueResponse{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[12]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -732,7 +312,7 @@ func (x *FetchSecretValueResponse) String() string {
 func (*FetchSecretValueResponse) ProtoMessage() {}
 
 func (x *FetchSecretValueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[12]
+	mi := &file_argon_v1_secret_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -745,7 +325,7 @@ func (x *FetchSecretValueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretValueResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretValueResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *FetchSecretValueResponse) GetValue() []byte {
@@ -759,44 +339,7 @@ var File_argon_v1_secret_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_secret_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/secret_service.proto\x12\bargon.v1\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\"f\n" +
-	"\n" +
-	"SecretView\x12(\n" +
-	"\x06secret\x18\x01 \x01(\v2\x10.argon.v1.SecretR\x06secret\x12\x12\n" +
-	"\x04apps\x18\x02 \x03(\tR\x04apps\x12\x1a\n" +
-	"\bmachines\x18\x03 \x03(\tR\bmachines\"\x9e\x02\n" +
-	"\x10SetSecretRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
-	"\x05value\x18\x02 \x01(\fB\x03\x80\x01\x01R\x05value\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\x12>\n" +
-	"\x06labels\x18\n" +
-	" \x03(\v2&.argon.v1.SetSecretRequest.LabelsEntryR\x06labels\x12#\n" +
-	"\rremove_labels\x18\v \x03(\tR\fremoveLabels\x12\x1f\n" +
-	"\vallow_empty\x18\f \x01(\bR\n" +
-	"allowEmpty\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf0\x01\n" +
-	"\x11SetSecretResponse\x12,\n" +
-	"\x06secret\x18\x01 \x01(\v2\x14.argon.v1.SecretViewR\x06secret\x12\x1c\n" +
-	"\tunchanged\x18\x02 \x01(\bR\tunchanged\x12O\n" +
-	"\fupdated_apps\x18\x03 \x03(\v2,.argon.v1.SetSecretResponse.UpdatedAppsEntryR\vupdatedApps\x1a>\n" +
-	"\x10UpdatedAppsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"q\n" +
-	"\x12ListSecretsRequest\x12\x1b\n" +
-	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
-	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\x12\x1f\n" +
-	"\vname_prefix\x18\x03 \x01(\tR\n" +
-	"namePrefix\"m\n" +
-	"\x13ListSecretsResponse\x12.\n" +
-	"\asecrets\x18\x01 \x03(\v2\x14.argon.v1.SecretViewR\asecrets\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"E\n" +
-	"\x13RemoveSecretRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\x16\n" +
-	"\x14RemoveSecretResponse\",\n" +
+	"\x1dargon/v1/secret_service.proto\x12\bargon.v1\x1a\x19argon/v1/permission.proto\",\n" +
 	"\x16RotateSecretKeyRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\"\x81\x01\n" +
 	"\x17RotateSecretKeyResponse\x12\x1b\n" +
@@ -814,14 +357,8 @@ const file_argon_v1_secret_service_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\"5\n" +
 	"\x18FetchSecretValueResponse\x12\x19\n" +
-	"\x05value\x18\x01 \x01(\fB\x03\x80\x01\x01R\x05value2\x85\x05\n" +
-	"\rSecretService\x12Z\n" +
-	"\tSetSecret\x12\x1a.argon.v1.SetSecretRequest\x1a\x1b.argon.v1.SetSecretResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06secret\x10\a\x18\x018\x01@\x03\x12`\n" +
-	"\vListSecrets\x12\x1c.argon.v1.ListSecretsRequest\x1a\x1d.argon.v1.ListSecretsResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06secret\x10\x01\x18\x018\x01@\x01\x12c\n" +
-	"\fRemoveSecret\x12\x1d.argon.v1.RemoveSecretRequest\x1a\x1e.argon.v1.RemoveSecretResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06secret\x10\b\x18\x018\x01@\x03\x12n\n" +
+	"\x05value\x18\x01 \x01(\fB\x03\x80\x01\x01R\x05value2\xe2\x02\n" +
+	"\rSecretService\x12n\n" +
 	"\x0fRotateSecretKey\x12 .argon.v1.RotateSecretKeyRequest\x1a!.argon.v1.RotateSecretKeyResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06secret\x10\a\x18\x018\x02@\x040\x01\x12e\n" +
 	"\x0eFetchSecretKey\x12\x1f.argon.v1.FetchSecretKeyRequest\x1a .argon.v1.FetchSecretKeyResponse\"\x10\x8a\xb5\x18\f\n" +
@@ -842,48 +379,27 @@ func file_argon_v1_secret_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_secret_service_proto_rawDescData
 }
 
-var file_argon_v1_secret_service_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_argon_v1_secret_service_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_argon_v1_secret_service_proto_goTypes = []any{
-	(*SecretView)(nil),               // 0: argon.v1.SecretView
-	(*SetSecretRequest)(nil),         // 1: argon.v1.SetSecretRequest
-	(*SetSecretResponse)(nil),        // 2: argon.v1.SetSecretResponse
-	(*ListSecretsRequest)(nil),       // 3: argon.v1.ListSecretsRequest
-	(*ListSecretsResponse)(nil),      // 4: argon.v1.ListSecretsResponse
-	(*RemoveSecretRequest)(nil),      // 5: argon.v1.RemoveSecretRequest
-	(*RemoveSecretResponse)(nil),     // 6: argon.v1.RemoveSecretResponse
-	(*RotateSecretKeyRequest)(nil),   // 7: argon.v1.RotateSecretKeyRequest
-	(*RotateSecretKeyResponse)(nil),  // 8: argon.v1.RotateSecretKeyResponse
-	(*FetchSecretKeyRequest)(nil),    // 9: argon.v1.FetchSecretKeyRequest
-	(*FetchSecretKeyResponse)(nil),   // 10: argon.v1.FetchSecretKeyResponse
-	(*FetchSecretValueRequest)(nil),  // 11: argon.v1.FetchSecretValueRequest
-	(*FetchSecretValueResponse)(nil), // 12: argon.v1.FetchSecretValueResponse
-	nil,                              // 13: argon.v1.SetSecretRequest.LabelsEntry
-	nil,                              // 14: argon.v1.SetSecretResponse.UpdatedAppsEntry
-	(*Secret)(nil),                   // 15: argon.v1.Secret
+	(*RotateSecretKeyRequest)(nil),   // 0: argon.v1.RotateSecretKeyRequest
+	(*RotateSecretKeyResponse)(nil),  // 1: argon.v1.RotateSecretKeyResponse
+	(*FetchSecretKeyRequest)(nil),    // 2: argon.v1.FetchSecretKeyRequest
+	(*FetchSecretKeyResponse)(nil),   // 3: argon.v1.FetchSecretKeyResponse
+	(*FetchSecretValueRequest)(nil),  // 4: argon.v1.FetchSecretValueRequest
+	(*FetchSecretValueResponse)(nil), // 5: argon.v1.FetchSecretValueResponse
 }
 var file_argon_v1_secret_service_proto_depIdxs = []int32{
-	15, // 0: argon.v1.SecretView.secret:type_name -> argon.v1.Secret
-	13, // 1: argon.v1.SetSecretRequest.labels:type_name -> argon.v1.SetSecretRequest.LabelsEntry
-	0,  // 2: argon.v1.SetSecretResponse.secret:type_name -> argon.v1.SecretView
-	14, // 3: argon.v1.SetSecretResponse.updated_apps:type_name -> argon.v1.SetSecretResponse.UpdatedAppsEntry
-	0,  // 4: argon.v1.ListSecretsResponse.secrets:type_name -> argon.v1.SecretView
-	1,  // 5: argon.v1.SecretService.SetSecret:input_type -> argon.v1.SetSecretRequest
-	3,  // 6: argon.v1.SecretService.ListSecrets:input_type -> argon.v1.ListSecretsRequest
-	5,  // 7: argon.v1.SecretService.RemoveSecret:input_type -> argon.v1.RemoveSecretRequest
-	7,  // 8: argon.v1.SecretService.RotateSecretKey:input_type -> argon.v1.RotateSecretKeyRequest
-	9,  // 9: argon.v1.SecretService.FetchSecretKey:input_type -> argon.v1.FetchSecretKeyRequest
-	11, // 10: argon.v1.SecretService.FetchSecretValue:input_type -> argon.v1.FetchSecretValueRequest
-	2,  // 11: argon.v1.SecretService.SetSecret:output_type -> argon.v1.SetSecretResponse
-	4,  // 12: argon.v1.SecretService.ListSecrets:output_type -> argon.v1.ListSecretsResponse
-	6,  // 13: argon.v1.SecretService.RemoveSecret:output_type -> argon.v1.RemoveSecretResponse
-	8,  // 14: argon.v1.SecretService.RotateSecretKey:output_type -> argon.v1.RotateSecretKeyResponse
-	10, // 15: argon.v1.SecretService.FetchSecretKey:output_type -> argon.v1.FetchSecretKeyResponse
-	12, // 16: argon.v1.SecretService.FetchSecretValue:output_type -> argon.v1.FetchSecretValueResponse
-	11, // [11:17] is the sub-list for method output_type
-	5,  // [5:11] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	0, // 0: argon.v1.SecretService.RotateSecretKey:input_type -> argon.v1.RotateSecretKeyRequest
+	2, // 1: argon.v1.SecretService.FetchSecretKey:input_type -> argon.v1.FetchSecretKeyRequest
+	4, // 2: argon.v1.SecretService.FetchSecretValue:input_type -> argon.v1.FetchSecretValueRequest
+	1, // 3: argon.v1.SecretService.RotateSecretKey:output_type -> argon.v1.RotateSecretKeyResponse
+	3, // 4: argon.v1.SecretService.FetchSecretKey:output_type -> argon.v1.FetchSecretKeyResponse
+	5, // 5: argon.v1.SecretService.FetchSecretValue:output_type -> argon.v1.FetchSecretValueResponse
+	3, // [3:6] is the sub-list for method output_type
+	0, // [0:3] is the sub-list for method input_type
+	0, // [0:0] is the sub-list for extension type_name
+	0, // [0:0] is the sub-list for extension extendee
+	0, // [0:0] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_secret_service_proto_init() }
@@ -892,14 +408,13 @@ func file_argon_v1_secret_service_proto_init() {
 		return
 	}
 	file_argon_v1_permission_proto_init()
-	file_argon_v1_secret_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_secret_service_proto_rawDesc), len(file_argon_v1_secret_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -288,7 +288,7 @@ func (x *WatchedObject) GetFirewallRule() *FirewallRule {
 	return nil
 }
 
-func (x *WatchedObject) GetSecret() *SecretView {
+func (x *WatchedObject) GetSecret() *Secret {
 	if x != nil {
 		if x, ok := x.View.(*WatchedObject_Secret); ok {
 			return x.Secret
@@ -315,7 +315,7 @@ func (x *WatchedObject) GetStore() *StoreView {
 	return nil
 }
 
-func (x *WatchedObject) GetProject() *ProjectView {
+func (x *WatchedObject) GetProject() *Project {
 	if x != nil {
 		if x, ok := x.View.(*WatchedObject_Project); ok {
 			return x.Project
@@ -375,7 +375,7 @@ type WatchedObject_FirewallRule struct {
 }
 
 type WatchedObject_Secret struct {
-	Secret *SecretView `protobuf:"bytes,11,opt,name=secret,proto3,oneof"`
+	Secret *Secret `protobuf:"bytes,11,opt,name=secret,proto3,oneof"`
 }
 
 type WatchedObject_Server struct {
@@ -387,7 +387,7 @@ type WatchedObject_Store struct {
 }
 
 type WatchedObject_Project struct {
-	Project *ProjectView `protobuf:"bytes,14,opt,name=project,proto3,oneof"`
+	Project *Project `protobuf:"bytes,14,opt,name=project,proto3,oneof"`
 }
 
 type WatchedObject_Task struct {
@@ -426,7 +426,7 @@ var File_argon_v1_watch_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/watch_service.proto\x12\bargon.v1\x1a\x1dargon/v1/access_service.proto\x1a\x1aargon/v1/app_service.proto\x1a!argon/v1/checkpoint_service.proto\x1a\x1eargon/v1/cluster_service.proto\x1a\x14argon/v1/event.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x1eargon/v1/machine_service.proto\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a\x1dargon/v1/secret_service.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1cargon/v1/share_service.proto\x1a\x1cargon/v1/store_service.proto\x1a\x1bargon/v1/task_service.proto\x1a\x1dargon/v1/volume_service.proto\"\x15\n" +
+	"\x1cargon/v1/watch_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x1aargon/v1/app_service.proto\x1a!argon/v1/checkpoint_service.proto\x1a\x1eargon/v1/cluster_service.proto\x1a\x14argon/v1/event.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x1eargon/v1/machine_service.proto\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1cargon/v1/share_service.proto\x1a\x1cargon/v1/store_service.proto\x1a\x1bargon/v1/task_service.proto\x1a\x1dargon/v1/volume_service.proto\"\x15\n" +
 	"\x13WatchClusterRequest\"\xdd\x01\n" +
 	"\x14WatchClusterResponse\x121\n" +
 	"\aobjects\x18\x01 \x03(\v2\x17.argon.v1.WatchedObjectR\aobjects\x12\x1f\n" +
@@ -434,7 +434,7 @@ const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"removedIds\x12\x16\n" +
 	"\x06synced\x18\x03 \x01(\bR\x06synced\x120\n" +
 	"\x06status\x18\x04 \x01(\v2\x18.argon.v1.StatusResponseR\x06status\x12'\n" +
-	"\x06events\x18\x05 \x03(\v2\x0f.argon.v1.EventR\x06events\"\xd0\x05\n" +
+	"\x06events\x18\x05 \x03(\v2\x0f.argon.v1.EventR\x06events\"\xc8\x05\n" +
 	"\rWatchedObject\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x121\n" +
 	"\amachine\x18\x02 \x01(\v2\x15.argon.v1.MachineViewH\x00R\amachine\x12%\n" +
@@ -449,11 +449,11 @@ const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"\vfloating_ip\x18\t \x01(\v2\x14.argon.v1.FloatingIPH\x00R\n" +
 	"floatingIp\x12=\n" +
 	"\rfirewall_rule\x18\n" +
-	" \x01(\v2\x16.argon.v1.FirewallRuleH\x00R\ffirewallRule\x12.\n" +
-	"\x06secret\x18\v \x01(\v2\x14.argon.v1.SecretViewH\x00R\x06secret\x12.\n" +
+	" \x01(\v2\x16.argon.v1.FirewallRuleH\x00R\ffirewallRule\x12*\n" +
+	"\x06secret\x18\v \x01(\v2\x10.argon.v1.SecretH\x00R\x06secret\x12.\n" +
 	"\x06server\x18\f \x01(\v2\x14.argon.v1.ServerViewH\x00R\x06server\x12+\n" +
-	"\x05store\x18\r \x01(\v2\x13.argon.v1.StoreViewH\x00R\x05store\x121\n" +
-	"\aproject\x18\x0e \x01(\v2\x15.argon.v1.ProjectViewH\x00R\aproject\x12$\n" +
+	"\x05store\x18\r \x01(\v2\x13.argon.v1.StoreViewH\x00R\x05store\x12-\n" +
+	"\aproject\x18\x0e \x01(\v2\x11.argon.v1.ProjectH\x00R\aproject\x12$\n" +
 	"\x04task\x18\x0f \x01(\v2\x0e.argon.v1.TaskH\x00R\x04taskB\x06\n" +
 	"\x04view2v\n" +
 	"\fWatchService\x12f\n" +
@@ -488,10 +488,10 @@ var file_argon_v1_watch_service_proto_goTypes = []any{
 	(*Network)(nil),              // 11: argon.v1.Network
 	(*FloatingIP)(nil),           // 12: argon.v1.FloatingIP
 	(*FirewallRule)(nil),         // 13: argon.v1.FirewallRule
-	(*SecretView)(nil),           // 14: argon.v1.SecretView
+	(*Secret)(nil),               // 14: argon.v1.Secret
 	(*ServerView)(nil),           // 15: argon.v1.ServerView
 	(*StoreView)(nil),            // 16: argon.v1.StoreView
-	(*ProjectView)(nil),          // 17: argon.v1.ProjectView
+	(*Project)(nil),              // 17: argon.v1.Project
 	(*Task)(nil),                 // 18: argon.v1.Task
 }
 var file_argon_v1_watch_service_proto_depIdxs = []int32{
@@ -507,10 +507,10 @@ var file_argon_v1_watch_service_proto_depIdxs = []int32{
 	11, // 9: argon.v1.WatchedObject.network:type_name -> argon.v1.Network
 	12, // 10: argon.v1.WatchedObject.floating_ip:type_name -> argon.v1.FloatingIP
 	13, // 11: argon.v1.WatchedObject.firewall_rule:type_name -> argon.v1.FirewallRule
-	14, // 12: argon.v1.WatchedObject.secret:type_name -> argon.v1.SecretView
+	14, // 12: argon.v1.WatchedObject.secret:type_name -> argon.v1.Secret
 	15, // 13: argon.v1.WatchedObject.server:type_name -> argon.v1.ServerView
 	16, // 14: argon.v1.WatchedObject.store:type_name -> argon.v1.StoreView
-	17, // 15: argon.v1.WatchedObject.project:type_name -> argon.v1.ProjectView
+	17, // 15: argon.v1.WatchedObject.project:type_name -> argon.v1.Project
 	18, // 16: argon.v1.WatchedObject.task:type_name -> argon.v1.Task
 	0,  // 17: argon.v1.WatchService.WatchCluster:input_type -> argon.v1.WatchClusterRequest
 	1,  // 18: argon.v1.WatchService.WatchCluster:output_type -> argon.v1.WatchClusterResponse
@@ -526,7 +526,7 @@ func file_argon_v1_watch_service_proto_init() {
 	if File_argon_v1_watch_service_proto != nil {
 		return
 	}
-	file_argon_v1_access_service_proto_init()
+	file_argon_v1_access_proto_init()
 	file_argon_v1_app_service_proto_init()
 	file_argon_v1_checkpoint_service_proto_init()
 	file_argon_v1_cluster_service_proto_init()
@@ -537,7 +537,7 @@ func file_argon_v1_watch_service_proto_init() {
 	file_argon_v1_machine_service_proto_init()
 	file_argon_v1_network_proto_init()
 	file_argon_v1_permission_proto_init()
-	file_argon_v1_secret_service_proto_init()
+	file_argon_v1_secret_proto_init()
 	file_argon_v1_server_service_proto_init()
 	file_argon_v1_share_service_proto_init()
 	file_argon_v1_store_service_proto_init()

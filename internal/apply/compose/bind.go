@@ -112,7 +112,7 @@ func (c *converter) mountFiles(source string, files []localFile, mounts []mount)
 	for _, f := range files {
 		origin, mode := path.Join(source, f.name), ""
 		name := hashedName(c.project.Name+"_"+path.Base(origin), c.project.Name+" "+origin)
-		c.add(origin, &argonv1.SetSecretRequest{Name: name, Value: f.content, Labels: c.labels(origin)}, apply.Directives{})
+		c.add(origin, secrets.New(&argonv1.Meta{Name: name, Labels: c.labels(origin)}, f.content), apply.Directives{})
 		if f.executable {
 			mode = executableMode
 		}

@@ -18,6 +18,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
 )
 
 func TestMain(m *testing.M) {
@@ -169,7 +170,7 @@ func TestDocumentsPreserveValues(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		container := &argonv1.Container{Arguments: rapid.SliceOf(text).Draw(t, "arguments")}
 		for _, want := range []proto.Message{
-			&argonv1.SetSecretRequest{Name: "a", Value: rapid.SliceOf(rapid.Byte()).Draw(t, "value")},
+			secrets.New(&argonv1.Meta{Name: "a"}, rapid.SliceOf(rapid.Byte()).Draw(t, "value")),
 			&argonv1.CreateAppRequest{Name: "a", Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: container}}},
 		} {
 			document, _ := apply.Encode(want, apply.Directives{})

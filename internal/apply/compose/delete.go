@@ -42,9 +42,9 @@ func (c *converter) addExternals() {
 		add(n.External, &argonv1.Network{Meta: &argonv1.Meta{Name: externalName(n.Name)}})
 	}
 	for _, s := range c.project.Secrets {
-		add(s.External, &argonv1.SetSecretRequest{Name: externalName(s.Name)})
+		add(s.External, &argonv1.Secret{Meta: &argonv1.Meta{Name: externalName(s.Name)}})
 	}
 	for _, s := range c.project.Configs {
-		add(s.External, &argonv1.SetSecretRequest{Name: externalName(s.Name)})
+		add(s.External, &argonv1.Secret{Meta: &argonv1.Meta{Name: externalName(s.Name)}})
 	}
 }

@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/host/runopts"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
 )
 
 // executableMode is the mode of a config whose local file is executable.
@@ -42,10 +43,10 @@ func (c *converter) mountSecret(s *service, section, dir string, ref types.FileR
 	}
 	if object.External {
 		use.Name = externalName(object.Name)
-		c.add(origin, &argonv1.SetSecretRequest{Name: use.GetName()}, apply.Directives{External: true})
+		c.add(origin, &argonv1.Secret{Meta: &argonv1.Meta{Name: use.GetName()}}, apply.Directives{External: true})
 	} else if file, err := c.contentOf(object); c.check(origin, err) {
-		c.add(origin, &argonv1.SetSecretRequest{Name: use.GetName(), Value: file.content, Labels: c.labels(origin,
-			object.Labels)}, apply.Directives{})
+		meta := &argonv1.Meta{Name: use.GetName(), Labels: c.labels(origin, object.Labels)}
+		c.add(origin, secrets.New(meta, file.content), apply.Directives{})
 		if object.File != "" {
 			c.warnIfOutside(origin, object.File)
 		}

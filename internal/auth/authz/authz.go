@@ -35,7 +35,7 @@ type Rights struct {
 }
 
 // Of returns the rights of a user. A nil or disabled user has none.
-func Of(st *catalog.State, u *argonv1.User) Rights {
+func Of(st *catalog.State, u *catalogv1.User) Rights {
 	if u == nil || u.GetSpec().GetDisabled() {
 		return Rights{}
 	}
@@ -58,7 +58,7 @@ func (r *Rights) add(bindings []*argonv1.RoleBinding) {
 }
 
 // GroupsOf returns the groups of a user in name order.
-func GroupsOf(st *catalog.State, u *argonv1.User) (groups []*catalogv1.Group) {
+func GroupsOf(st *catalog.State, u *catalogv1.User) (groups []*catalogv1.Group) {
 	for g := range catalog.NamedFrom(&st.Groups, "") {
 		if IsMember(st, u, g) {
 			groups = append(groups, g)
@@ -69,19 +69,19 @@ func GroupsOf(st *catalog.State, u *argonv1.User) (groups []*catalogv1.Group) {
 
 // IsMember reports whether a user is in a group, directly or through the identity provider. The
 // claims of a provider that has been replaced do not count.
-func IsMember(st *catalog.State, u *argonv1.User, g *catalogv1.Group) bool {
+func IsMember(st *catalog.State, u *catalogv1.User, g *catalogv1.Group) bool {
 	claimed := func(name string) bool { return slices.Contains(u.GetOidc().GetGroups(), name) }
 	return slices.Contains(u.GetSpec().GetGroups(), g.GetMeta().GetName()) ||
 		HasCurrentIssuer(st, u) && slices.ContainsFunc(g.GetSpec().GetOidcGroups(), claimed)
 }
 
 // HasCurrentIssuer reports whether a user belongs to the configured identity provider.
-func HasCurrentIssuer(st *catalog.State, u *argonv1.User) bool {
+func HasCurrentIssuer(st *catalog.State, u *catalogv1.User) bool {
 	return u.GetOidc() != nil && u.GetOidc().GetIssuer() == st.Cluster.GetIdentityProvider().GetIssuer()
 }
 
 // Active reports whether a user exists and may authenticate.
-func Active(st *catalog.State, u *argonv1.User) bool {
+func Active(st *catalog.State, u *catalogv1.User) bool {
 	return u != nil && !u.GetSpec().GetDisabled() && (u.GetOidc() == nil || HasCurrentIssuer(st, u))
 }
 

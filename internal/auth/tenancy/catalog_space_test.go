@@ -16,7 +16,7 @@ func TestEveryProjectKindTakesCatalogSpace(t *testing.T) {
 	for _, r := range []catalog.Record{
 		&argonv1.Machine{Meta: meta, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{ContentId: "c"}}},
 		&argonv1.App{Meta: meta}, &argonv1.Volume{Meta: meta}, &argonv1.Checkpoint{Meta: meta},
-		&argonv1.Image{Meta: meta}, &argonv1.Secret{Meta: meta}, &catalogv1.Network{Meta: meta},
+		&argonv1.Image{Meta: meta}, &catalogv1.Secret{Meta: meta}, &catalogv1.Network{Meta: meta},
 		&catalogv1.FloatingIP{Meta: meta}, &catalogv1.FirewallRule{Meta: meta},
 	} {
 		st, writes := new(catalog.Txn).Create(r).Preview(catalog.NewState())

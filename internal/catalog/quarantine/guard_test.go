@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -153,7 +154,7 @@ func TestStallOutsideRecords(t *testing.T) {
 func TestRepeatedStallsQuarantineTheProject(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, stalls := newFixture(), 0
-		f.st.Load().Projects.Put("P", &argonv1.Project{Meta: &argonv1.Meta{Id: "P", Name: "shop"}})
+		f.st.Load().Projects.Put("P", &catalogv1.Project{Meta: &argonv1.Meta{Id: "P", Name: "shop"}})
 		for i := range 2 * maxProjectStalls {
 			app := catalog.Ref{Kind: catalog.KindApp, ID: fmt.Sprint(i)}
 			f.st.Load().Apps.Put(app.ID, &argonv1.App{Meta: &argonv1.Meta{Id: app.ID, Project: "shop"}})

@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -58,7 +59,7 @@ func placementGroup(m *argonv1.Machine, name string) string {
 }
 
 // HasHostAccess reports whether a project has been granted a host feature.
-func HasHostAccess(p *argonv1.Project, feature argonv1.HostAccess) bool {
+func HasHostAccess(p *catalogv1.Project, feature argonv1.HostAccess) bool {
 	return slices.Contains(p.GetSpec().GetHostAccess(), feature)
 }
 

@@ -142,7 +142,7 @@ GET /metrics, on every server.`,
 	cmd.Flags().DurationVar(&ttl, "ttl", 365*24*time.Hour, "validity period of the certificate")
 	cmd.Flags().BoolVar(&onlyMetrics, "metrics-only", false, "restrict the certificate to reading metrics")
 	user := cmd.Flags().String("user", "", "issue the certificate to the user `NAME` (default: you, or \"admin\" on a server)")
-	completion.Flag(sess, cmd, "user", completion.UserNames)
+	completion.Flag(sess, cmd, "user", completion.Names[*argonv1.User])
 	cmd.MarkFlagsMutuallyExclusive("user", "metrics-only")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if _, err := cliflag.WholeSeconds(ttl); err != nil {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
@@ -25,7 +24,7 @@ const (
 
 func addTarget(sess *session.Session, cmd *cobra.Command, to *string, usage string) {
 	cmd.Flags().StringVar(to, "target", "", usage)
-	completion.Flag(sess, cmd, "target", targetNames)
+	completion.Flag(sess, cmd, "target", completion.Names[target])
 }
 
 func addBandwidth(cmd *cobra.Command, to *uint64, zeroMeans string) {
@@ -44,18 +43,6 @@ func takesOptional(names ...string) cobra.PositionalArgs {
 
 // optional returns the argument that takesOptional accepted, or "".
 func optional(args []string) string { return cmp.Or(args...) }
-
-// changedFields returns an update mask for the flags that were given. fields maps flags to paths.
-func changedFields(cmd *cobra.Command, fields map[string]string) *fieldmaskpb.FieldMask {
-	mask := &fieldmaskpb.FieldMask{}
-	for flag, field := range fields {
-		if cmd.Flags().Changed(flag) {
-			mask.Paths = append(mask.Paths, field)
-		}
-	}
-	mask.Normalize()
-	return mask
-}
 
 // readText returns the content of the file that a flag names, or "" if path is empty.
 func readText(flag, path string) (string, error) {

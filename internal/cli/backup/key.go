@@ -74,7 +74,7 @@ func (k *keyFlags) obtain(ctx context.Context, c *client.Client, name string) (s
 		return "", command.Usagef(k.cmd,
 			"a recovery key is shown only on a terminal; pass --save-key FILE for a new repository, or --key-file FILE for an existing one")
 	}
-	_, err := c.Backups.GetBackupTarget(ctx, &argonv1.GetBackupTargetRequest{Name: name})
+	_, err := client.Get[target](ctx, c, name)
 	if unused, err := watch.IsNotFound(err); !unused {
 		return "", cmp.Or(err, fmt.Errorf("backup target %s already exists", name))
 	}
@@ -92,10 +92,12 @@ func (k *keyFlags) obtain(ctx context.Context, c *client.Client, name string) (s
 	return key, nil
 }
 
-// afterFailure discards a generated key if the error proves that no repository uses the key.
-func (k *keyFlags) afterFailure(err error) {
+// afterCreate says what to do with a generated key. It discards the key if err proves that no repository uses it.
+func (k *keyFlags) afterCreate(err error) {
 	switch {
-	case k.file != "":
+	case err == nil && k.saveTo != "":
+		fmt.Fprintf(k.sess.Err, keySaved, k.saveTo)
+	case err == nil, k.file != "":
 	case !rejected(err):
 		k.sess.Warn([]string{
 			"keep the recovery key, because the repository may have been created: retry with --init --key-file " +

@@ -24,7 +24,7 @@ func TestSavedKeySurvivesLostConnection(t *testing.T) {
 	if err := saveKey(k.saveTo, "key"); err != nil {
 		t.Fatal(err)
 	}
-	k.afterFailure(io.ErrUnexpectedEOF)
+	k.afterCreate(io.ErrUnexpectedEOF)
 	if data, err := os.ReadFile(k.saveTo); string(data) != "key\n" {
 		t.Errorf("the key file has %q, %v", data, err)
 	}

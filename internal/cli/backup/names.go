@@ -55,11 +55,6 @@ func subjectNames(ctx context.Context, c *client.Client) ([]string, error) {
 	return subjects, nil
 }
 
-func targetNames(ctx context.Context, c *client.Client) ([]string, error) {
-	targets, err := listTargets(ctx, c, &argonv1.ListBackupTargetsRequest{})
-	return completion.RecordNames(targets, func(t target) target { return t }), err
-}
-
 func jobNames(ctx context.Context, c *client.Client) ([]string, error) {
 	jobs, err := listJobs(ctx, c, &argonv1.ListBackupJobsRequest{})
 	return completion.RecordNames(jobs, func(j job) job { return j }), err

@@ -119,7 +119,7 @@ func addPolicyFlags(sess *session.Session, cmd *cobra.Command) *argonv1.BackupPo
 	f.BoolVar(&spec.Memory, "memory", false, "include the memory of running machines")
 	addBandwidth(cmd, &spec.BytesPerSecond, "the target's limit")
 	f.BoolVar(&spec.Paused, "paused", false, "suspend the schedule and the retention rules")
-	completion.Flag(sess, cmd, "in-project", completion.ProjectNames)
+	completion.Flag(sess, cmd, "in-project", completion.Names[*argonv1.Project])
 	return spec
 }
 

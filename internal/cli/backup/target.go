@@ -13,23 +13,25 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
-	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
 func targetCommand(sess *session.Session) *cobra.Command {
+	details := func(t target) []output.Column[target] { return targetDetails(t) }
+	k := crud.Commands[target]{Session: sess, Columns: targetColumns, Details: details}
 	return command.Group("target", "Manage the repositories that store backups",
 		"  argon backup target add nas /mnt/nas/argon --save-key nas.key\n  argon backup target ls",
-		targetAddCommand(sess), targetListCommand(sess), targetShowCommand(sess), targetSetCommand(sess),
-		targetRemoveCommand(sess), keygenCommand(sess))
+		targetAddCommand(k),
+		k.List(&cobra.Command{Short: "List backup targets", Example: "  argon backup target ls"}),
+		k.Show(&cobra.Command{Short: "Show a backup target", Example: "  argon backup target show offsite"}),
+		targetSetCommand(k), targetRemoveCommand(k), keygenCommand(sess))
 }
 
-func targetAddCommand(sess *session.Session) *cobra.Command {
+func targetAddCommand(k crud.Commands[target]) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add NAME URL", Aliases: []string{"create"}, Short: "Add an S3, SFTP or directory target",
 		Long: `URL is s3://BUCKET/PREFIX, sftp://USER@HOST[:PORT]/PATH, or the absolute path of
@@ -46,128 +48,56 @@ For a new repository, the command shows a new key, or writes it to a file with
   argon backup target add old /mnt/backups --key-file old.key`,
 		Args: command.Takes("NAME", "URL"),
 	}
-	f, flags, key := cliflag.AddFormat(cmd), addTargetFlags(sess, cmd), addKeyFlags(sess, cmd)
-	command.GroupFlags(cmd, targetFlagGroups)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
-		req := &argonv1.CreateBackupTargetRequest{
-			Name: args[0], Spec: &flags.spec, CredentialsSecret: flags.secret, Existing: key.existing(),
-		}
-		req.Spec.Url = args[1]
-		if req.Credentials, err = flags.location.read(req.Spec, sess.Now()); err != nil {
+	flags, key := addTargetFlags(k.Session, cmd), addKeyFlags(k.Session, cmd)
+	spec := &flags.spec
+	k.BeforeCreate = func(ctx context.Context, c *client.Client, _ output.Format) (err error) {
+		spec.Url, spec.Existing = cmd.Flags().Arg(1), key.existing()
+		if spec.Credentials, err = flags.location.read(spec, k.Session.Now()); err != nil {
 			return err
 		}
-		if req.RecoveryKey, err = key.obtain(ctx, c, req.Name); err != nil {
-			return err
-		}
-		res, err := session.CallWithProgress(ctx, sess, "opening the repository", c.Backups.CreateBackupTarget, req)
-		if err != nil {
-			key.afterFailure(err)
-			return err
-		}
-		if key.saveTo != "" {
-			fmt.Fprintf(sess.Err, keySaved, key.saveTo)
-		}
-		warn(sess, res.GetWarnings())
-		return output.PrintOne(sess.Out, *f, res.GetTarget(), targetColumns)
-	})
-	return cmd
-}
-
-func targetListCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List backup targets", Example: "  argon backup target ls", Args: command.NoArgs}
-	f, req := cliflag.AddFormat(cmd), &argonv1.ListBackupTargetsRequest{}
-	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		targets, err := listTargets(ctx, c, req)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, targets, targetColumns)
-	})
-	return cmd
-}
-
-func targetShowCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "show NAME", Short: "Show a backup target", Example: "  argon backup target show offsite",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, targetNames),
+		spec.RecoveryKey, err = key.obtain(ctx, c, cmd.Flags().Arg(0))
+		return err
 	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := c.Backups.GetBackupTarget(ctx, &argonv1.GetBackupTargetRequest{Name: args[0]})
-		if err != nil {
-			return err
-		}
-		return output.ShowOne(sess.Out, *f, res.GetTarget(), targetColumns, targetDetails(res.GetTarget()))
-	})
+	k.AfterCreate = key.afterCreate
+	command.GroupFlags(k.Create(cmd, spec), targetFlagGroups)
 	return cmd
 }
 
-func targetSetCommand(sess *session.Session) *cobra.Command {
+func targetSetCommand(k crud.Commands[target]) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Change the settings or credentials of a backup target",
+		Short: "Change the settings or credentials of a backup target",
 		Long: `Changes the given settings. An empty value resets a setting. --allow-project
 replaces the list of projects.`,
 		Example: "  argon backup target set offsite --bandwidth 50M --allow-project shop\n  argon backup target set offsite --credentials new-login",
-		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, targetNames),
 	}
-	f, flags := cliflag.AddFormat(cmd), addTargetFlags(sess, cmd)
+	flags := addTargetFlags(k.Session, cmd)
 	cmd.Flags().StringVar(&flags.spec.Url, "url", "", "the `URL` to which the repository has been moved")
-	command.GroupFlags(cmd, targetFlagGroups)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
-		req := &argonv1.SetBackupTargetRequest{
-			Name: args[0], Spec: &flags.spec, CredentialsSecret: flags.secret, UpdateMask: changedFields(cmd, targetFields),
-		}
-		if req.Credentials, err = flags.location.read(req.Spec, sess.Now()); err != nil {
-			return err
-		}
-		if len(req.UpdateMask.Paths) == 0 && req.Credentials == "" && req.CredentialsSecret == "" {
-			return command.Usagef(cmd, "specify at least one setting to change")
-		}
-		res, err := session.CallWithProgress(ctx, sess, "opening the repository", c.Backups.SetBackupTarget, req)
-		if err != nil {
-			return err
-		}
-		return output.PrintOne(sess.Out, *f, res.GetTarget(), targetColumns)
+	k.Set(cmd, &flags.spec, targetFields, func(target) (err error) {
+		flags.spec.Credentials, err = flags.location.read(&flags.spec, k.Session.Now())
+		return err
 	})
+	command.GroupFlags(cmd, targetFlagGroups)
 	return cmd
 }
 
-func targetRemoveCommand(sess *session.Session) *cobra.Command {
+func targetRemoveCommand(k crud.Commands[target]) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "rm NAME...", Short: "Remove backup targets and keep their repositories",
+		Short: "Remove backup targets and keep their repositories",
 		Long: `Removes targets and the cluster's copies of their recovery keys. The backups
 stay in the repositories. Without a terminal, the command requires --yes.`,
 		Example: "  argon backup target rm offsite",
-		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, targetNames),
 	}
-	var yes confirm.Flag
-	yes.Add(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		return sess.ForEach(args, "backup target %s removed", func(name string) error {
-			res, err := c.Backups.GetBackupTarget(ctx, &argonv1.GetBackupTargetRequest{Name: name})
-			if err != nil {
-				return err
-			}
-			loss := "removing backup target " + name +
-				" deletes the cluster's copy of the recovery key: only your own copy can then read the backups"
-			if err := confirm.Ask(ctx, sess, yes, output.Wrap(loss, output.HelpWidth), name); err != nil {
-				return err
-			}
-			_, err = c.Backups.RemoveBackupTarget(ctx, &argonv1.RemoveBackupTargetRequest{
-				Name: name, Revision: res.GetTarget().GetMeta().GetRevision(),
-			})
-			return err
-		})
-	})
-	return cmd
+	k.Loss = func(name string) string {
+		return "removing backup target " + name +
+			" deletes the cluster's copy of the recovery key: only your own copy can then read the backups"
+	}
+	return k.Remove(cmd)
 }
 
 // targetFlags holds the flags that "target add" and "target set" share.
 type targetFlags struct {
 	location locationFlags
 	spec     argonv1.BackupTargetSpec
-	secret   string
 }
 
 // targetFields maps each flag to its field in a BackupTargetSpec.
@@ -175,21 +105,23 @@ var targetFields = map[string]string{
 	"url": "url", "endpoint": "endpoint", "region": "region", "ca-file": "ca_pem", "host-key": "host_key", "as-of": "as_of",
 	"append-only": "append_only", "object-lock": "object_lock", "allow-project": "projects",
 	"bandwidth": "bytes_per_second", "max-jobs": "max_jobs", "verify-schedule": "verify_schedule", "prune-schedule": "prune_schedule",
+	"credentials": "credentials_secret", "credentials-file": "credentials",
 }
 
 var targetFlagGroups = []command.FlagGroup{
 	{Title: "Recovery key", Flags: []string{"save-key", "key-file", "init"}},
 	{Title: "Location", Flags: []string{"url", "credentials", "credentials-file", "endpoint", "region", "ca-file", "host-key", "as-of"}},
-	{Title: "Protection", Flags: []string{"append-only", "object-lock", "allow-project"}},
+	{Title: "Protection", Flags: []string{"append-only", "object-lock", "allow-project", "deletion-protection"}},
+	{Title: "Labels", Flags: []string{"label"}},
 	{Title: "Jobs", Flags: []string{"bandwidth", "max-jobs", "verify-schedule", "prune-schedule"}},
 }
 
 func addTargetFlags(sess *session.Session, cmd *cobra.Command) *targetFlags {
 	t, f := &targetFlags{}, cmd.Flags()
 	t.location.add(cmd)
-	f.StringVar(&t.secret, "credentials", "", "copy the credentials from the secret with this `NAME` in the default project")
+	f.StringVar(&t.spec.CredentialsSecret, "credentials", "", "copy the credentials from the secret with this `NAME` in the default project")
 	f.BoolVar(&t.spec.AppendOnly, "append-only", false, "never remove backups or chunks; for credentials that cannot delete")
-	f.Func("object-lock", "protect each backup with S3 Object Lock for this `PERIOD`, such as 30d; nobody can shorten a lock",
+	f.Func("object-lock", "protect each backup with S3 Object Lock for this `PERIOD`, such as 30d; a lock cannot be shortened",
 		t.setObjectLock)
 	f.StringSliceVar(&t.spec.Projects, "allow-project", nil, "let the members of this `PROJECT` use the target (repeatable)")
 	addBandwidth(cmd, &t.spec.BytesPerSecond, "no limit")
@@ -199,8 +131,8 @@ func addTargetFlags(sess *session.Session, cmd *cobra.Command) *targetFlags {
 	f.StringVar(&t.spec.PruneSchedule, "prune-schedule", "",
 		"prune the backups on this `CRON` schedule in UTC, or \"never\" (initially daily)")
 	cmd.MarkFlagsMutuallyExclusive("credentials", "credentials-file")
-	completion.Flag(sess, cmd, "credentials", completion.SecretNames)
-	completion.Flag(sess, cmd, "allow-project", completion.ProjectNames)
+	completion.Flag(sess, cmd, "credentials", completion.Names[*argonv1.Secret])
+	completion.Flag(sess, cmd, "allow-project", completion.Names[*argonv1.Project])
 	return t
 }
 
@@ -215,18 +147,14 @@ func (t *targetFlags) setObjectLock(text string) error {
 	return nil
 }
 
-func listTargets(ctx context.Context, c *client.Client, req *argonv1.ListBackupTargetsRequest) ([]target, error) {
-	return query.Collect(client.All(ctx, c.Backups.ListBackupTargets, req, (*argonv1.ListBackupTargetsResponse).GetTargets))
-}
-
 var targetColumns = []output.Column[target]{
 	output.Text("name", func(t target) string { return t.GetMeta().GetName() }),
 	output.Text("url", func(t target) string { return t.GetSpec().GetUrl() }),
 	output.Text("protection", formatProtection),
-	output.Text("stored", func(t target) string { return formatBytes(t.GetStoredBytes(), "") }),
+	output.Text("stored", func(t target) string { return formatBytes(t.GetStatus().GetStoredBytes(), "") }),
 	{Name: "damaged", Value: func(t target) output.Cell {
-		cell := output.Number(len(t.GetDamagedBackupIds()))
-		if len(t.GetDamagedBackupIds()) > 0 {
+		cell := output.Number(len(t.GetStatus().GetDamagedBackupIds()))
+		if len(t.GetStatus().GetDamagedBackupIds()) > 0 {
 			cell.Color = output.Red
 		}
 		return cell
@@ -249,7 +177,7 @@ func formatProtection(t target) string {
 
 func targetDetails(t target) (d details[target]) {
 	spec := t.GetSpec()
-	d.add("damaged backups", strings.Join(t.GetDamagedBackupIds(), ", "))
+	d.add("damaged backups", strings.Join(t.GetStatus().GetDamagedBackupIds(), ", "))
 	d.add("endpoint", spec.GetEndpoint())
 	d.add("region", spec.GetRegion())
 	if spec.GetCaPem() != "" {
@@ -264,7 +192,7 @@ func targetDetails(t target) (d details[target]) {
 	}
 	d.add("verify schedule", spec.GetVerifySchedule())
 	d.add("prune schedule", spec.GetPruneSchedule())
-	d.add("key fingerprint", t.GetKeyFingerprint())
+	d.add("key fingerprint", t.GetStatus().GetKeyFingerprint())
 	d.add("created", output.Time(t.GetMeta().GetCreated()))
 	return d
 }

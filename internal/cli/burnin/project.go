@@ -29,8 +29,8 @@ const (
 func (b *burnIn) createProject(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), b.timeout)
 	defer cancel()
-	req := &argonv1.CreateProjectRequest{Name: project, Spec: &argonv1.ProjectSpec{Description: marker}}
-	_, err := b.api.Access.CreateProject(ctx, req)
+	p := &argonv1.Project{Meta: &argonv1.Meta{Name: project}, Spec: &argonv1.ProjectSpec{Description: marker}}
+	_, _, err := client.Create(ctx, b.api, p)
 	if connect.CodeOf(err) == connect.CodeAlreadyExists {
 		return errors.New("project " + project + " exists: if no other burn-in is running, " +
 			"remove it with `argon cluster burn-in --clean`")
@@ -40,13 +40,13 @@ func (b *burnIn) createProject(ctx context.Context) error {
 
 // removeProject removes the project with all its contents. It removes users before the objects that they use.
 func (b *burnIn) removeProject(ctx context.Context) error {
-	res, err := b.api.Access.GetProject(ctx, &argonv1.GetProjectRequest{Name: project})
+	p, err := client.Get[*argonv1.Project](ctx, b.api, project)
 	if connect.CodeOf(err) == connect.CodeNotFound {
 		return nil
 	} else if err != nil {
 		return err
 	}
-	if res.GetProject().GetProject().GetSpec().GetDescription() != marker {
+	if p.GetSpec().GetDescription() != marker {
 		return fmt.Errorf("project %s was not created by a burn-in, and is left alone", project)
 	}
 	for _, remove := range []func(context.Context) error{b.removeMachines, b.removeApps, b.removeData} {
@@ -54,8 +54,7 @@ func (b *burnIn) removeProject(ctx context.Context) error {
 			return command.WithAdvice(err, "retry with `argon cluster burn-in --clean`")
 		}
 	}
-	_, err = b.api.Access.RemoveProject(ctx, &argonv1.RemoveProjectRequest{Name: project})
-	return err
+	return client.Delete[*argonv1.Project](ctx, b.api, project)
 }
 
 // removeMachines also removes the machines' disks and checkpoints.

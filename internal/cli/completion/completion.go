@@ -192,12 +192,6 @@ func ShareNames(ctx context.Context, c *client.Client) ([]string, error) {
 	return RecordNames(all, func(v *argonv1.ShareView) *argonv1.ShareView { return v }), err
 }
 
-func SecretNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Secrets.ListSecrets, &argonv1.ListSecretsRequest{},
-		(*argonv1.ListSecretsResponse).GetSecrets))
-	return RecordNames(list, (*argonv1.SecretView).GetSecret), err
-}
-
 // Names lists the names of the resources for shell
 func Names[R schema.Object](ctx context.Context, c *client.Client) ([]string, error) {
 	all, err := client.List[R](ctx, c, "", nil)

@@ -39,14 +39,21 @@ type Commands[R schema.Object] struct {
 	Arrange func(context.Context, *client.Client, []R) ([]R, error)
 	// BeforeCreate completes the spec, or asks for confirmation.
 	BeforeCreate func(context.Context, *client.Client, output.Format) error
+	// AfterCreate gets the outcome of the request.
+	AfterCreate func(error)
+	// Loss describes what the removal of a resource destroys. If it is set, "rm" asks for confirmation.
+	Loss func(name string) string
 	// AwaitSet and AwaitRemoval wait until a recorded change has taken effect.
 	AwaitSet     func(context.Context, *client.Client, R) (R, error)
 	AwaitRemoval func(ctx context.Context, c *client.Client, name string) error
 }
 
-// Create completes "create NAME". The command's flags must be bound to spec.
+// Create completes "create NAME", or a command whose first argument is the name.
+// The command's flags must be bound to spec.
 func (k Commands[R]) Create(cmd *cobra.Command, spec proto.Message) *cobra.Command {
-	cmd.Use, cmd.Args = "create NAME", command.Takes("NAME")
+	if cmd.Use == "" {
+		cmd.Use, cmd.Args = "create NAME", command.Takes("NAME")
+	}
 	format, meta := cliflag.AddFormat(cmd), &argonv1.Meta{}
 	cliflag.AddLabels(cmd, &meta.Labels)
 	cliflag.AddProtection(cmd, &meta.DeletionProtection)
@@ -57,7 +64,12 @@ func (k Commands[R]) Create(cmd *cobra.Command, spec proto.Message) *cobra.Comma
 			}
 		}
 		meta.Name = args[0]
+		progress := k.Session.StartProgress("creating " + args[0])
 		created, warnings, err := client.Create(ctx, c, k.resource(meta, spec))
+		progress.Stop()
+		if k.AfterCreate != nil {
+			k.AfterCreate(err)
+		}
 		if err != nil {
 			return err
 		}
@@ -117,6 +129,9 @@ func (k Commands[R]) details(r R) (fields []output.Column[R]) {
 	if labels := r.GetMeta().GetLabels(); len(labels) > 0 {
 		fields = append(fields, output.Text("labels", func(R) string { return output.Labels(labels) }))
 	}
+	if by := r.GetMeta().GetManagedBy(); by != "" {
+		fields = append(fields, output.Text("managed by", func(R) string { return by }))
+	}
 	if r.GetMeta().GetDeletionProtection() {
 		fields = append(fields, output.Text("deletion protection", func(R) string { return "on" }))
 	}
@@ -154,7 +169,9 @@ func (k Commands[R]) Set(
 			old.GetMeta().Revision = 0 // A concurrent change of another field is not a conflict.
 		}
 		old.GetMeta().Revision = cmp.Or(*revision, old.GetMeta().GetRevision())
+		progress := k.Session.StartProgress("changing " + args[0])
 		updated, warnings, err := client.Update(ctx, c, k.resource(old.GetMeta(), spec), paths...)
+		progress.Stop()
 		if err == nil && k.AwaitSet != nil {
 			updated, err = k.AwaitSet(ctx, c, updated)
 		}
@@ -213,15 +230,36 @@ func (k Commands[R]) Rename(cmd *cobra.Command) *cobra.Command {
 // Remove completes "rm NAME...".
 func (k Commands[R]) Remove(cmd *cobra.Command) *cobra.Command {
 	cmd.Use, cmd.Args, cmd.ValidArgsFunction = "rm NAME...", command.TakesSome("NAME"), completion.Each(k.Session, completion.Names[R])
+	var yes confirm.Flag
+	if k.Loss != nil {
+		yes.Add(cmd)
+	}
 	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return k.Session.ForEach(args, schema.Noun(schema.KindFor[R]())+" %s removed", func(name string) error {
-			if err := client.Delete[R](ctx, c, name); err != nil || k.AwaitRemoval == nil {
+			if err := k.remove(ctx, c, name, yes); err != nil || k.AwaitRemoval == nil {
 				return confirm.ExplainProtection(err)
 			}
 			return k.AwaitRemoval(ctx, c, name)
 		})
 	})
 	return cmd
+}
+
+// remove deletes only the revision that the user has confirmed.
+func (k Commands[R]) remove(ctx context.Context, c *client.Client, name string, yes confirm.Flag) error {
+	req := &argonv1.DeleteResourceRequest{Kind: schema.KindFor[R](), Name: name}
+	if k.Loss != nil {
+		r, err := client.Get[R](ctx, c, name)
+		if err != nil {
+			return err
+		}
+		if err := confirm.Ask(ctx, k.Session, yes, output.Wrap(k.Loss(name), output.HelpWidth), name); err != nil {
+			return err
+		}
+		req.Revision = r.GetMeta().GetRevision()
+	}
+	_, err := c.Resources.DeleteResource(ctx, req)
+	return err
 }
 
 func (Commands[R]) resource(meta *argonv1.Meta, spec proto.Message) R {

@@ -93,7 +93,7 @@ func (a *attempt) run(ctx context.Context) error {
 		return err
 	}
 	fmt.Fprintf(a.sess.Out, "logged in as %s until %s\n",
-		me.GetUser().GetUser().GetMeta().GetName(), output.Time(me.GetCredential().GetExpires()))
+		me.GetUser().GetMeta().GetName(), output.Time(me.GetCredential().GetExpires()))
 	if project == "" {
 		a.sess.Warn([]string{"you have no role yet: ask an admin to grant one"})
 	} else {

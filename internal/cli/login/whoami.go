@@ -32,7 +32,7 @@ func NewWhoAmICommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		name, roles := res.GetUser().GetUser().GetMeta().GetName(), DescribeRoles(res.GetUser().GetRoles())
+		name, roles := res.GetUser().GetMeta().GetName(), DescribeRoles(res.GetUser().GetStatus().GetRoles())
 		if res.GetUser() == nil {
 			roles = authz.Describe(&argonv1.RoleBinding{Role: res.GetClusterRole(), Cluster: true})
 		}
@@ -84,7 +84,7 @@ on first use.`,
 
 func addUserFlag(sess *session.Session, cmd *cobra.Command, to *string, usage string) {
 	cmd.Flags().StringVar(to, "user", "", usage)
-	completion.Flag(sess, cmd, "user", completion.UserNames)
+	completion.Flag(sess, cmd, "user", completion.Names[*argonv1.User])
 }
 
 // printSecret prints a value alone on standard output, so that scripts can capture it.

@@ -54,9 +54,9 @@ func (q quota) parse(text string) (*uint64, error) {
 }
 
 // describe returns the use and the limit, as in "4 of 16".
-func (q quota) describe(v *argonv1.ProjectView) string {
+func (q quota) describe(v *argonv1.Project) string {
 	var amounts []string
-	for _, of := range []*argonv1.Quota{v.GetUsed(), v.GetProject().GetSpec().GetQuota()} {
+	for _, of := range []*argonv1.Quota{v.GetStatus().GetUsed(), v.GetSpec().GetQuota()} {
 		switch n := *q.field(cmp.Or(of, &argonv1.Quota{})); {
 		case n != nil && q.bytes:
 			amounts = append(amounts, output.Bytes(*n))
@@ -69,15 +69,15 @@ func (q quota) describe(v *argonv1.ProjectView) string {
 
 // specFlags holds the flags that create and set share.
 type specFlags struct {
-	description        string
+	spec               argonv1.ProjectSpec
 	limits             [len(quotas)]string
 	features, networks cliflag.WordList
 }
 
 func knownFeatures() []string { return cliflag.Enum[argonv1.HostAccess]{}.Known() }
 
-func featureNames(v *argonv1.ProjectView) (names []string) {
-	for _, feature := range v.GetProject().GetSpec().GetHostAccess() {
+func featureNames(v *argonv1.Project) (names []string) {
+	for _, feature := range v.GetSpec().GetHostAccess() {
 		names = append(names, record.FormatEnum(feature))
 	}
 	return names
@@ -85,7 +85,7 @@ func featureNames(v *argonv1.ProjectView) (names []string) {
 
 func addFlags(cmd *cobra.Command) *specFlags {
 	f := &specFlags{}
-	cmd.Flags().StringVar(&f.description, "description", "", "describe the project with `TEXT`")
+	cmd.Flags().StringVar(&f.spec.Description, "description", "", "describe the project with `TEXT`")
 	for i, q := range quotas {
 		cmd.Flags().StringVar(&f.limits[i], q.flag, "", q.usage+`, or "unlimited"`)
 	}
@@ -95,32 +95,29 @@ func addFlags(cmd *cobra.Command) *specFlags {
 	return f
 }
 
-// apply returns the spec of old, which may be nil, with the changes that the flags request.
-func (f *specFlags) apply(cmd *cobra.Command, old *argonv1.ProjectView) (spec *argonv1.ProjectSpec, err error) {
-	was := old.GetProject().GetSpec()
-	spec = &argonv1.ProjectSpec{Description: was.GetDescription(), Quota: cmp.Or(was.GetQuota(), &argonv1.Quota{})}
-	if cmd.Flags().Changed("description") {
-		spec.Description = f.description
-	}
+// apply completes f.spec from the flags and from old, which may be nil.
+func (f *specFlags) apply(cmd *cobra.Command, old *argonv1.Project) (err error) {
+	spec := &f.spec
+	spec.Quota = cmp.Or(old.GetSpec().GetQuota(), &argonv1.Quota{})
 	for i, q := range quotas {
 		if !cmd.Flags().Changed(q.flag) {
 			continue
 		}
 		if *q.field(spec.Quota), err = q.parse(f.limits[i]); err != nil {
-			return nil, command.Usagef(cmd, "invalid --%s %q: %v", q.flag, f.limits[i], err)
+			return command.Usagef(cmd, "invalid --%s %q: %v", q.flag, f.limits[i], err)
 		}
 	}
 	names, err := f.features.Apply(featureNames(old))
 	if err != nil {
-		return nil, err
+		return err
 	}
 	for _, name := range names {
 		feature, ok := record.ParseEnum[argonv1.HostAccess](name)
 		if !ok {
-			return nil, command.Usagef(cmd, "invalid --allow %q (want one of %s)", name, strings.Join(knownFeatures(), ", "))
+			return command.Usagef(cmd, "invalid --allow %q (want one of %s)", name, strings.Join(knownFeatures(), ", "))
 		}
 		spec.HostAccess = append(spec.HostAccess, feature)
 	}
-	spec.NetworkIds, err = f.networks.Apply(old.GetNetworks())
-	return spec, err
+	spec.NetworkIds, err = f.networks.Apply(old.GetSpec().GetNetworkIds())
+	return err
 }

@@ -8,16 +8,18 @@ import (
 	"os"
 	"strings"
 
+	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
 	"github.com/argon-cluster/argon/internal/host/runopts"
@@ -28,12 +30,17 @@ type AwaitFunc func(context.Context, *session.Session, *client.Client, map[strin
 
 // NewCommand returns the "argon secret" command.
 func NewCommand(sess *session.Session, await AwaitFunc) *cobra.Command {
+	secrets := crud.Commands[*argonv1.Secret]{Session: sess, Columns: secretColumns}
 	cmd := command.Group("secret", "Manage secrets for apps and machines",
 		`  argon secret set db-password --file password.txt
   argon app run db --image postgres:16 --singleton \
       --env-secret POSTGRES_PASSWORD=db-password
   argon secret ls`,
-		setCommand(sess, await), listCommand(sess), removeCommand(sess), rotateCommand(sess))
+		setCommand(sess, await),
+		secrets.List(&cobra.Command{Short: "List secrets and the workloads that use them", Example: "  argon secret ls"}),
+		secrets.Show(&cobra.Command{Short: "Show a secret without its value", Example: "  argon secret show db-password"}),
+		secrets.Remove(&cobra.Command{Short: "Remove secrets that no app uses", Example: "  argon secret rm db-password"}),
+		rotateCommand(sess))
 	cmd.Long = `Secrets are stored encrypted in the catalog. The encryption key is on every
 server that may vote, in secret-keys in its data directory. It is not part of
 catalog backups, so keep a copy with them. Only the apps that use a secret can
@@ -63,7 +70,7 @@ fails. Machines get the new value at their next start.`,
 		Example: `  argon secret set db-password
   argon secret set tls-key --file server.key
   pwgen -s 32 1 | argon secret set db-password`,
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.SecretNames),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Secret]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&file, "file", "-", "read the value from `FILE`, or from standard input if it is -")
@@ -74,25 +81,47 @@ fails. Machines get the new value at their next start.`,
 		if err != nil {
 			return err
 		}
-		res, err := c.Secrets.SetSecret(ctx, &argonv1.SetSecretRequest{Name: args[0], Value: value})
+		s := &argonv1.Secret{Meta: &argonv1.Meta{Name: args[0]}, Spec: &argonv1.SecretSpec{Value: value}}
+		s, updatedApps, err := store(ctx, sess, c, s)
 		if err != nil {
 			return err
 		}
-		switch users := res.GetSecret().GetApps(); {
-		case res.GetUnchanged():
-			fmt.Fprintf(sess.Err, "secret %s is unchanged\n", args[0])
-		case len(users) > 0:
-			fmt.Fprintf(sess.Err, "replacing the instances of: %s\n", strings.Join(users, ", "))
-		}
-		if machines := res.GetSecret().GetMachines(); !res.GetUnchanged() && len(machines) > 0 {
-			fmt.Fprintf(sess.Err, "machines that get the new value at their next start: %s\n", strings.Join(machines, ", "))
-		}
-		if err := await(ctx, sess, c, res.GetUpdatedApps(), wait); err != nil {
+		if err := await(ctx, sess, c, updatedApps, wait); err != nil {
 			return fmt.Errorf("roll out the new value of secret %s: %w", args[0], err)
 		}
-		return output.PrintOne(sess.Out, *f, res.GetSecret(), secretColumns)
+		return output.PrintOne(sess.Out, *f, s, secretColumns)
 	})
 	return cmd
+}
+
+// store creates or updates a secret, and prints the consequences.
+func store(
+	ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.Secret,
+) (_ *argonv1.Secret, updatedApps map[string]uint32, _ error) {
+	old, err := client.Get[*argonv1.Secret](ctx, c, s.GetMeta().GetName())
+	if absent, err := watch.IsNotFound(err); err != nil {
+		return nil, nil, err
+	} else if absent {
+		if created, _, err := client.Create(ctx, c, s); connect.CodeOf(err) != connect.CodeAlreadyExists {
+			return created, nil, err
+		}
+	}
+	res, err := c.Resources.UpdateResource(ctx, &argonv1.UpdateResourceRequest{Resource: schema.Wrap(s)})
+	if err != nil {
+		return nil, nil, err
+	}
+	s = res.GetResource().GetSecret()
+	if s.GetMeta().GetGeneration() == old.GetMeta().GetGeneration() {
+		fmt.Fprintf(sess.Err, "secret %s is unchanged\n", s.GetMeta().GetName())
+		return s, nil, nil
+	}
+	if apps := s.GetStatus().GetApps(); len(apps) > 0 {
+		fmt.Fprintf(sess.Err, "replacing the instances of: %s\n", strings.Join(apps, ", "))
+	}
+	if machines := s.GetStatus().GetMachines(); len(machines) > 0 {
+		fmt.Fprintf(sess.Err, "machines that get the new value at their next start: %s\n", strings.Join(machines, ", "))
+	}
+	return s, res.GetUpdatedApps(), nil
 }
 
 // readSecret reads a secret's value.
@@ -115,36 +144,6 @@ func readSecret(ctx context.Context, sess *session.Session, name, file string) (
 		return nil, fmt.Errorf("secret %s: value is empty", name)
 	}
 	return value, nil
-}
-
-func listCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "ls", Short: "List secrets and the workloads that use them", Example: "  argon secret ls", Args: command.NoArgs,
-	}
-	f := cliflag.AddFormat(cmd)
-	req := &argonv1.ListSecretsRequest{}
-	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := query.Collect(client.All(ctx, c.Secrets.ListSecrets, req, (*argonv1.ListSecretsResponse).GetSecrets))
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, list, secretColumns)
-	})
-	return cmd
-}
-
-func removeCommand(sess *session.Session) *cobra.Command {
-	return &cobra.Command{
-		Use: "rm NAME...", Short: "Remove secrets that no app uses", Example: "  argon secret rm db-password",
-		Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.SecretNames),
-		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			return sess.ForEach(args, "secret %s removed", func(name string) error {
-				_, err := c.Secrets.RemoveSecret(ctx, &argonv1.RemoveSecretRequest{Name: name})
-				return err
-			})
-		}),
-	}
 }
 
 func rotateCommand(sess *session.Session) *cobra.Command {
@@ -182,14 +181,11 @@ the new key with the backups that you take from now on.`,
 	}
 }
 
-var secretColumns = []output.Column[*argonv1.SecretView]{
-	{Name: "name", Value: func(v *argonv1.SecretView) output.Cell { return output.Plain(v.GetSecret().GetMeta().GetName()) }},
-	{Name: "apps", Value: func(v *argonv1.SecretView) output.Cell { return output.Plain(strings.Join(v.GetApps(), ", ")) }},
-	{Name: "machines", Value: func(v *argonv1.SecretView) output.Cell { return output.Plain(strings.Join(v.GetMachines(), ", ")) }},
-	{Name: "set", Value: func(v *argonv1.SecretView) output.Cell {
-		values := v.GetSecret().GetValues()
-		return output.Plain(output.Time(values[len(values)-1].GetSince()))
-	}},
+var secretColumns = []output.Column[*argonv1.Secret]{
+	output.Text("name", func(s *argonv1.Secret) string { return s.GetMeta().GetName() }),
+	output.Text("apps", func(s *argonv1.Secret) string { return strings.Join(s.GetStatus().GetApps(), ", ") }),
+	output.Text("machines", func(s *argonv1.Secret) string { return strings.Join(s.GetStatus().GetMachines(), ", ") }),
+	output.Text("set", func(s *argonv1.Secret) string { return output.Time(s.GetStatus().GetSince()) }),
 }
 
 // AddFlags adds the flags that pass secrets to a workload.

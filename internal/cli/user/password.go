@@ -22,11 +22,11 @@ func account(ctx context.Context, c *client.Client, passwords *login.Passwords, 
 	if err != nil {
 		return "", "", err
 	}
-	self := me.GetUser().GetUser().GetMeta().GetName()
+	self := me.GetUser().GetMeta().GetName()
 	switch name = cmp.Or(append(args, self)...); {
 	case name == "":
 		err = errors.New("the admin socket does not belong to a user: name the user")
-	case name == self && me.GetUser().GetHasPassword():
+	case name == self && me.GetUser().GetStatus().GetHasPassword():
 		current, err = passwords.Read(ctx, "current password")
 	}
 	return name, current, err
@@ -39,7 +39,7 @@ func passwordCommand(sess *session.Session) *cobra.Command {
 other sessions, but leaves API tokens valid. To change your own password with
 --password-stdin, give the current and the new password on two lines.`,
 		Example: "  argon user password\n  argon user password alice",
-		Args:    cobra.MaximumNArgs(1), ValidArgsFunction: completion.Args(sess, completion.UserNames),
+		Args:    cobra.MaximumNArgs(1), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.User]),
 	}
 	passwords := login.AddPasswordFlag(sess, cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -68,7 +68,7 @@ func totpCommand(sess *session.Session) *cobra.Command {
 The web console shows the secret as a QR code. A cluster admin can use --disable
 for a user who has lost the authenticator.`,
 		Example: "  argon user totp\n  argon user totp alice --disable",
-		Args:    cobra.MaximumNArgs(1), ValidArgsFunction: completion.Args(sess, completion.UserNames),
+		Args:    cobra.MaximumNArgs(1), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.User]),
 	}
 	passwords, disable := login.AddPasswordFlag(sess, cmd), cmd.Flags().Bool("disable", false, "remove the second factor")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

@@ -58,7 +58,7 @@ func bindingCommand(
 	cmd.Flags().StringVar(&v.User, "user", "", "`NAME` of the user")
 	cmd.Flags().StringVar(&v.Group, "group", "", "`NAME` of the group")
 	cmd.Flags().BoolVar(&v.Binding.Cluster, "cluster", false, "apply to the whole cluster instead of the project that --project names")
-	completion.Flag(sess, cmd, "user", completion.UserNames)
+	completion.Flag(sess, cmd, "user", completion.Names[*argonv1.User])
 	completion.Flag(sess, cmd, "group", completion.Names[*argonv1.Group])
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
 		var ok bool

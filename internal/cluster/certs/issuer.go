@@ -11,6 +11,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -23,7 +24,7 @@ import (
 // carries a DER-encoded PKCS #10 request. The "life" argument is the certificate's lifetime, and
 // the "by" argument identifies the requester.
 func (i *Issuer) IssueClient(
-	ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *argonv1.User, life time.Duration, by string,
+	ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *catalogv1.User, life time.Duration, by string,
 ) (string, error) {
 	p, err := i.Session()
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -37,11 +38,11 @@ type Rotation struct {
 	// servers, which never receive the key.
 	Pending []*argonv1.Server
 	// Old lists the secrets that are still encrypted with the former key.
-	Old []*argonv1.Secret
+	Old []*catalogv1.Secret
 }
 
 // RotationOf computes the progress of the key rotation from the catalog records.
-func RotationOf(c *argonv1.Cluster, servers iter.Seq[*argonv1.Server], secrets iter.Seq[*argonv1.Secret]) (r Rotation) {
+func RotationOf(c *argonv1.Cluster, servers iter.Seq[*argonv1.Server], secrets iter.Seq[*catalogv1.Secret]) (r Rotation) {
 	next, former := c.GetNextSecretKeyId(), c.GetFormerSecretKeyId()
 	if next == "" && former == "" {
 		return r // The common case needs no scan of the records.

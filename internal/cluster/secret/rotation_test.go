@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -23,7 +24,7 @@ type rotationSim struct {
 	dir        string
 	cluster    *argonv1.Cluster
 	servers    map[string]*argonv1.Server
-	secrets    map[string]*argonv1.Secret
+	secrets    map[string]*catalogv1.Secret
 	keys       map[string]*Keys
 	plaintexts map[string]string
 	// seen holds every version of the cluster record. A simulated server may read a stale version,
@@ -93,7 +94,7 @@ func (r *rotationSim) leaderStep(*rapid.T) {
 func (r *rotationSim) set(*rapid.T) {
 	name := fmt.Sprint(rapid.IntRange(0, 3).Draw(r.T, "secret"))
 	if r.secrets[name] == nil {
-		r.secrets[name] = &argonv1.Secret{Meta: &argonv1.Meta{Id: name, Name: name}}
+		r.secrets[name] = &catalogv1.Secret{Meta: &argonv1.Meta{Id: name, Name: name}}
 	}
 	r.plaintexts[name] += "x"
 	r.must(r.keys[r.randomServer()].Add(context.Background(), r.cluster.GetSecretKeyId(), r.secrets[name], []byte(r.plaintexts[name]), time.Unix(0, 0)))
@@ -135,7 +136,7 @@ func (r *rotationSim) check() {
 func TestRotation(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		r := &rotationSim{
-			T: rt, dir: t.TempDir(), cluster: &argonv1.Cluster{}, servers: map[string]*argonv1.Server{}, secrets: map[string]*argonv1.Secret{},
+			T: rt, dir: t.TempDir(), cluster: &argonv1.Cluster{}, servers: map[string]*argonv1.Server{}, secrets: map[string]*catalogv1.Secret{},
 			keys: map[string]*Keys{}, plaintexts: map[string]string{}, at: map[string]int{},
 		}
 		r.seen = []*argonv1.Cluster{r.cluster}
@@ -179,7 +180,7 @@ func TestRotation(t *testing.T) {
 func TestRotationDoesNotWaitForConfinedServers(t *testing.T) {
 	c := &argonv1.Cluster{SecretKeyId: "old", NextSecretKeyId: "next"}
 	servers := []*argonv1.Server{{SecretKeyId: "next", Roles: record.AllRoles()}, {Roles: []argonv1.Role{record.RoleCompute, record.RoleStore}}}
-	if r := RotationOf(c, slices.Values(servers), slices.Values([]*argonv1.Secret{})); r.Step != Switch {
+	if r := RotationOf(c, slices.Values(servers), slices.Values([]*catalogv1.Secret{})); r.Step != Switch {
 		t.Errorf("step = %d, waiting for %v; want Switch", r.Step, r.Pending)
 	}
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/google/renameio/v2"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -134,7 +135,7 @@ func (k *Keys) Get(ctx context.Context, id string) ([]byte, error) {
 }
 
 // Add encrypts value with the given key and appends it to s as a new version.
-func (k *Keys) Add(ctx context.Context, keyID string, s *argonv1.Secret, value []byte, now time.Time) error {
+func (k *Keys) Add(ctx context.Context, keyID string, s *catalogv1.Secret, value []byte, now time.Time) error {
 	aead, err := k.cipher(ctx, keyID)
 	if err != nil {
 		return err
@@ -146,7 +147,7 @@ func (k *Keys) Add(ctx context.Context, keyID string, s *argonv1.Secret, value [
 }
 
 // Open decrypts the given version of a secret.
-func (k *Keys) Open(ctx context.Context, s *argonv1.Secret, version uint32) ([]byte, error) {
+func (k *Keys) Open(ctx context.Context, s *catalogv1.Secret, version uint32) ([]byte, error) {
 	for _, v := range s.GetValues() {
 		if v.GetVersion() != version {
 			continue
@@ -193,7 +194,7 @@ func (k *Keys) Unseal(v *argonv1.SecretValue, as string) ([]byte, error) {
 
 // Reseal re-encrypts the values of secret s with the key keyID. It affects only the values that are
 // encrypted with the key whose ID is "former".
-func (k *Keys) Reseal(ctx context.Context, former, keyID string, s *argonv1.Secret) error {
+func (k *Keys) Reseal(ctx context.Context, former, keyID string, s *catalogv1.Secret) error {
 	aead, err := k.cipher(ctx, keyID)
 	if err != nil {
 		return err
@@ -212,7 +213,7 @@ func (k *Keys) Reseal(ctx context.Context, former, keyID string, s *argonv1.Secr
 }
 
 // Latest returns the current version of a secret, or 0 if it has none.
-func Latest(s *argonv1.Secret) uint32 {
+func Latest(s *catalogv1.Secret) uint32 {
 	if n := len(s.GetValues()); n > 0 {
 		return s.GetValues()[n-1].GetVersion()
 	}
@@ -221,7 +222,7 @@ func Latest(s *argonv1.Secret) uint32 {
 
 // additionalData binds a ciphertext to its secret and version, so that it cannot be substituted for
 // another.
-func additionalData(s *argonv1.Secret, version uint32) []byte {
+func additionalData(s *catalogv1.Secret, version uint32) []byte {
 	return fmt.Appendf(nil, "%s/%d", s.GetMeta().GetId(), version)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -22,7 +23,7 @@ func TestSealAndOpen(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &argonv1.Secret{Meta: &argonv1.Meta{Id: "1", Name: "db"}}
+	s := &catalogv1.Secret{Meta: &argonv1.Meta{Id: "1", Name: "db"}}
 	for _, value := range []string{"first", "second"} {
 		if err := here.Add(t.Context(), id, s, []byte(value), time.Now()); err != nil {
 			t.Fatal(err)
@@ -32,7 +33,7 @@ func TestSealAndOpen(t *testing.T) {
 	if err != nil || bytes.Contains(all, []byte("first")) || bytes.Contains(all, []byte("second")) {
 		t.Errorf("record contains plaintext: %q, %v", all, err)
 	}
-	open := func(k *Keys, s *argonv1.Secret, version uint32) string {
+	open := func(k *Keys, s *catalogv1.Secret, version uint32) string {
 		value, err := k.Open(t.Context(), s, version)
 		if err != nil {
 			return err.Error()
@@ -48,7 +49,7 @@ func TestSealAndOpen(t *testing.T) {
 	for _, tt := range []struct {
 		what    string
 		keys    *Keys
-		secret  *argonv1.Secret
+		secret  *catalogv1.Secret
 		version uint32
 		want    string
 	}{

@@ -141,7 +141,7 @@ func definitionVersion(st *catalog.State, w backupplan.Workload) string {
 }
 
 // addSecret adds a version of a secret, or the latest if version is 0, under the given name. s may be nil.
-func (j *job) addSecret(ctx context.Context, d *catalogv1.BackupDefinition, s *argonv1.Secret, version uint32, name string) error {
+func (j *job) addSecret(ctx context.Context, d *catalogv1.BackupDefinition, s *catalogv1.Secret, version uint32, name string) error {
 	if s == nil {
 		return nil
 	}
@@ -180,7 +180,7 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.
 			d.CoveredIds[record.FormatSubject(s)] = backupplan.SubjectID(st, s)
 		}
 	}
-	secrets := slices.DeleteFunc(permanent(st, &st.Secrets), func(s *argonv1.Secret) bool {
+	secrets := slices.DeleteFunc(permanent(st, &st.Secrets), func(s *catalogv1.Secret) bool {
 		return s.GetMeta().GetProject() == record.InternalProject ||
 			cephrecord.StoreWithKey(st.InProjectOf(s), s.GetMeta().GetName()) != nil
 	})
@@ -202,7 +202,7 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.
 // permanent returns the records of all projects, except those of a drill.
 func permanent[R record.Named](st *catalog.State, records *catalog.Records[R]) []R {
 	return slices.DeleteFunc(slices.Collect(records.Values()), func(r R) bool {
-		if p, ok := any(r).(*argonv1.Project); ok {
+		if p, ok := any(r).(*catalogv1.Project); ok {
 			return backupplan.InDrill(st, p.GetMeta().GetName())
 		}
 		return backupplan.InDrill(st, r.GetMeta().GetProject())

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -63,8 +64,8 @@ func (r *restorer) createProject(ctx context.Context) error {
 	if err != nil || !r.isDrill() || backupplan.InDrill(st, r.to.GetProject()) {
 		return err
 	}
-	return r.addProject(ctx, &argonv1.Project{
-		Meta: &argonv1.Meta{Name: r.to.GetProject(), Labels: map[string]string{backupplan.LabelDrill: r.id}},
+	return r.addProject(ctx, &catalogv1.Project{
+		Meta: &argonv1.Meta{Name: r.to.GetProject()}, DrillJobId: r.id,
 		Spec: &argonv1.ProjectSpec{
 			Description: "Temporary project of backup job " + r.spec.GetMeta().GetName(),
 			Quota:       proto.CloneOf(st.ProjectByKey(r.entry().GetSubject().GetProject()).GetSpec().GetQuota()),
@@ -137,7 +138,7 @@ func (j *job) removeDrill(ctx context.Context) error {
 	}
 	var failures []error
 	for p := range st.Projects.Values() {
-		name, owner := p.GetMeta().GetName(), p.GetMeta().GetLabels()[backupplan.LabelDrill]
+		name, owner := p.GetMeta().GetName(), p.GetDrillJobId()
 		if owner == "" || owner != j.id && record.JobActive(st.BackupJobs.Get(owner)) {
 			continue
 		}
@@ -192,7 +193,7 @@ func (j *job) removeProject(ctx context.Context, st *catalog.State) (first error
 		note(images.Service{Env: env}.RemoveImage(ctx, &argonv1.RemoveImageRequest{Name: i.GetMeta().GetName()}))
 	}
 	for s := range st.Secrets.InProject() {
-		note(secrets.Service{Env: env}.RemoveSecret(ctx, &argonv1.RemoveSecretRequest{Name: s.GetMeta().GetName()}))
+		note(nil, standard.Delete(ctx, env, secrets.Kind(), s.GetMeta().GetName()))
 	}
 	for n := range st.Networks.InProject() {
 		note(nil, standard.Delete(ctx, env, networks.Kind(), n.GetMeta().GetName()))
@@ -200,6 +201,6 @@ func (j *job) removeProject(ctx context.Context, st *catalog.State) (first error
 	if first == nil {
 		note(nil, j.poll(ctx, func(st *catalog.State) (bool, error) { return len(slices.Collect(st.Volumes.InProject())) == 0, nil }))
 	}
-	note(access.Service{Env: env}.RemoveProject(ctx, &argonv1.RemoveProjectRequest{Name: st.Project()}))
+	note(nil, standard.Delete(ctx, env, access.ProjectKind(), st.Project()))
 	return first
 }

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -55,7 +56,7 @@ type job struct {
 	// lifetime outlasts a cancellation by the user, for cleaning up.
 	lifetime context.Context
 
-	target *argonv1.BackupTarget
+	target *catalogv1.BackupTarget
 	repo   *repo.Repository
 
 	mu       sync.Mutex

@@ -11,6 +11,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -44,7 +45,7 @@ func (j *job) verify(ctx context.Context) (string, error) {
 	for _, id := range damaged {
 		j.warnf("backup %s: %v", id, result.Damaged[id])
 	}
-	err = j.updateTarget(ctx, func(t *argonv1.BackupTarget) {
+	err = j.updateTarget(ctx, func(t *catalogv1.BackupTarget) {
 		if backups.ForgetDamage(t, ids...); len(ids) == 0 {
 			t.DamagedBackupIds = nil
 		}
@@ -57,7 +58,7 @@ func (j *job) verify(ctx context.Context) (string, error) {
 	return english.Plural(result.Backups, "backup is", "backups are") + " intact", err
 }
 
-func (j *job) updateTarget(ctx context.Context, change func(*argonv1.BackupTarget)) error {
+func (j *job) updateTarget(ctx context.Context, change func(*catalogv1.BackupTarget)) error {
 	return j.retry(ctx, func(ctx context.Context) error { return backups.UpdateTarget(ctx, j.Env, j.target, change) })
 }
 
@@ -91,7 +92,7 @@ func (j *job) applyRetention(ctx context.Context) error {
 	if err != nil || len(ids) == 0 {
 		return err
 	}
-	return j.updateTarget(ctx, func(t *argonv1.BackupTarget) { backups.ForgetDamage(t, ids...) })
+	return j.updateTarget(ctx, func(t *catalogv1.BackupTarget) { backups.ForgetDamage(t, ids...) })
 }
 
 // prune removes all expired backups and deletes the unused chunks.
@@ -123,7 +124,7 @@ func (j *job) prune(ctx context.Context) (string, error) {
 			humanize.IBytes(uint64(result.DeferredBytes)))
 	}
 	return fmt.Sprintf("removed %s and freed %s; the target holds %s", count, freed, humanize.IBytes(uint64(result.StoredBytes))),
-		j.updateTarget(ctx, func(t *argonv1.BackupTarget) {
+		j.updateTarget(ctx, func(t *catalogv1.BackupTarget) {
 			backups.ForgetDamage(t, expired...)
 			t.StoredBytes = uint64(result.StoredBytes)
 		})

@@ -99,23 +99,27 @@ func restoreEach[R record.Named](
 	return func(ctx context.Context) error { return eachWithState(ctx, r.Env, records, one) }
 }
 
-// addProject creates a project without a default network.
-func (j *job) addProject(ctx context.Context, p *argonv1.Project) error {
-	return j.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		return access.PlanCreateProject(st, txn, p)
+// addProject creates a project without a default network, or configures a default project that was never changed.
+func (r *restorer) addProject(ctx context.Context, p *catalogv1.Project) error {
+	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		if own := st.ProjectByKey(record.ProjectKey(p.GetMeta().GetName())); own != nil && own.GetMeta().GetRevision() == 0 {
+			_, err := r.write(st, txn).Update(ctx, access.ProjectKind(), p)
+			return err
+		}
+		return r.write(st, txn).Insert(ctx, access.ProjectKind(), proto.CloneOf(p))
 	})
 }
 
 // restoreProject keeps the project's ID, so that new backups are deduplicated against the old ones.
-func (r *restorer) restoreProject(ctx context.Context, _ *catalog.State, saved *argonv1.Project) error {
-	p := &argonv1.Project{Meta: &argonv1.Meta{Id: saved.GetMeta().GetId(), Name: saved.GetMeta().GetName()}, Spec: &argonv1.ProjectSpec{}}
+func (r *restorer) restoreProject(ctx context.Context, _ *catalog.State, saved *catalogv1.Project) error {
+	p := &catalogv1.Project{Meta: metaNamed(saved.GetMeta().GetName(), saved), Spec: &argonv1.ProjectSpec{}}
 	proto.Merge(p.Spec, saved.GetSpec())
-	p.Spec.NetworkIds = nil
+	p.Meta.Id, p.Spec.NetworkIds = saved.GetMeta().GetId(), nil
 	return r.addProject(ctx, p)
 }
 
 // shareNetworks gives a project that this job has created its access to bridged networks.
-func (r *restorer) shareNetworks(ctx context.Context, st *catalog.State, saved *argonv1.Project) (err error) {
+func (r *restorer) shareNetworks(ctx context.Context, st *catalog.State, saved *catalogv1.Project) (err error) {
 	spec := &argonv1.ProjectSpec{}
 	for _, id := range saved.GetSpec().GetNetworkIds() {
 		if n := r.savedNetwork(id); n != nil {
@@ -123,7 +127,10 @@ func (r *restorer) shareNetworks(ctx context.Context, st *catalog.State, saved *
 		}
 	}
 	if p := st.Projects.Get(saved.GetMeta().GetId()); len(spec.GetNetworkIds()) > 0 && r.createdDuringJob(p) {
-		_, err = access.Service{Env: r.Env}.SetProject(ctx, &argonv1.SetProjectRequest{Name: p.GetMeta().GetName(), Spec: spec})
+		err = r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+			_, err := r.write(st, txn).Update(ctx, access.ProjectKind(), &argonv1.Project{Meta: p.GetMeta(), Spec: spec})
+			return err
+		})
 	}
 	return err
 }
@@ -147,7 +154,7 @@ func (r *restorer) restoreNetwork(ctx context.Context, st *catalog.State, saved 
 // only has its name may belong to another tenant (invariant A3).
 func (r *restorer) isSavedProject(st *catalog.State, key string) bool {
 	id := st.ProjectByKey(key).GetMeta().GetId()
-	return key == "" || slices.ContainsFunc(r.definition.GetProjects(), func(p *argonv1.Project) bool { return p.GetMeta().GetId() == id })
+	return key == "" || slices.ContainsFunc(r.definition.GetProjects(), func(p *catalogv1.Project) bool { return p.GetMeta().GetId() == id })
 }
 
 func otherProjectError(name string) error {
@@ -168,16 +175,16 @@ func (r *restorer) restoreGroup(ctx context.Context, _ *catalog.State, saved *ca
 
 // restoreUser creates a user with the saved password and second factor. The account is disabled,
 // because it may have been removed on purpose, or may be how the cluster was compromised.
-func (r *restorer) restoreUser(ctx context.Context, st *catalog.State, saved *argonv1.User) error {
+func (r *restorer) restoreUser(ctx context.Context, st *catalog.State, saved *catalogv1.User) error {
 	name, u := saved.GetMeta().GetName(), proto.CloneOf(saved)
 	if catalog.Named(&st.Users, name) != nil || u.GetSpec() == nil {
 		return nil
 	}
-	u.Meta, u.Spec.Disabled = &argonv1.Meta{Id: catalog.NewID(), Name: name}, true
+	u.Meta, u.Spec.Disabled = metaNamed(name, saved), true
 	r.dropForeignGrants(st, u)
 	r.notef("restored users are disabled: review and enable them")
 	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		if err := access.PlanCreateUser(st, txn, u); err != nil || !u.GetTotpEnabled() {
+		if err := r.write(st, txn).Insert(ctx, access.UserKind(), u); err != nil || !u.GetTotpEnabled() {
 			return err
 		}
 		value := r.internalSecret(access.TOTPSecretName(saved))
@@ -197,17 +204,11 @@ func (r *restorer) internalSecret(name string) string {
 	return ""
 }
 
-func (r *restorer) restoreSecret(ctx context.Context, st *catalog.State, saved *catalogv1.BackupSecret) error {
-	name := saved.GetMeta().GetName()
-	if err := resource.CheckName(catalog.KindSecret, name); err != nil || catalog.Named(&st.Secrets, name) != nil {
-		return err
-	}
+func (r *restorer) restoreSecret(ctx context.Context, _ *catalog.State, saved *catalogv1.BackupSecret) error {
 	return r.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		s := &argonv1.Secret{Meta: st.NewMeta(name), Registry: saved.GetRegistry()}
-		err := cmp.Or(resource.SetLabels(catalog.KindSecret, s.GetMeta(), saved.GetMeta().GetLabels(), nil),
-			r.Secrets.Add(ctx, st.Cluster.GetSecretKeyId(), s, saved.GetValue(), r.Now()))
-		txn.SealedBy(ctx, st.Cluster.GetSecretKeyId()).Create(s)
-		return err
+		from := secrets.New(metaNamed(saved.GetMeta().GetName(), saved), saved.GetValue())
+		s := &catalogv1.Secret{Meta: from.GetMeta(), Spec: from.GetSpec(), Registry: saved.GetRegistry()}
+		return r.write(st, txn).Insert(ctx, secrets.Kind(), s)
 	})
 }
 

@@ -173,12 +173,11 @@ func (r *restorer) createSecret(ctx context.Context, st *catalog.State, saved *c
 		}
 		s := catalog.Named(&st.Secrets, name)
 		if s == nil {
-			req := &argonv1.SetSecretRequest{Name: name, Value: saved.GetValue(), AllowEmpty: true}
+			meta := &argonv1.Meta{Name: name}
 			if name == original {
-				req.Labels = saved.GetMeta().GetLabels()
+				meta.Labels = saved.GetMeta().GetLabels()
 			}
-			_, err := secrets.Service{Env: r.Env}.SetSecret(ctx, req)
-			return err
+			return r.createResource(ctx, secrets.Kind(), secrets.New(meta, saved.GetValue()))
 		}
 		if value, err := r.Secrets.Open(ctx, s, secret.Latest(s)); err == nil && bytes.Equal(value, saved.GetValue()) {
 			return nil

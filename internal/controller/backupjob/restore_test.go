@@ -229,7 +229,7 @@ func (kv *failingOnce) Txn(ctx context.Context) clientv3.Txn {
 func TestGroupIsNotRestoredBeforeItsProject(t *testing.T) {
 	roles := []*argonv1.RoleBinding{{Role: argonv1.AccessRole_ACCESS_ROLE_EDITOR, Project: "shop"}}
 	r := &restorer{restoreJob: &restoreJob{job: jobWith(t)}, definition: &catalogv1.BackupDefinition{
-		Projects: []*argonv1.Project{{Meta: &argonv1.Meta{Id: "P", Name: "shop"}}},
+		Projects: []*catalogv1.Project{{Meta: &argonv1.Meta{Id: "P", Name: "shop"}}},
 		Groups:   []*catalogv1.Group{{Meta: &argonv1.Meta{Name: "staff"}, Spec: &argonv1.GroupSpec{Roles: roles}}},
 	}}
 	etcd := clientv3.NewCtxClient(t.Context())
@@ -244,7 +244,7 @@ func TestGroupIsNotRestoredBeforeItsProject(t *testing.T) {
 }
 
 func TestPolicyIsRestoredWithRemovedProjects(t *testing.T) {
-	r := &restorer{restoreJob: &restoreJob{job: jobWith(t, &argonv1.BackupTarget{Meta: &argonv1.Meta{Name: "nas"}})}}
+	r := &restorer{restoreJob: &restoreJob{job: jobWith(t, &catalogv1.BackupTarget{Meta: &argonv1.Meta{Name: "nas"}})}}
 	for name, projects := range map[string][]string{"some": {"gone", "default"}, "none": {"gone"}} {
 		spec := &argonv1.BackupPolicySpec{Target: "nas", Schedule: "@daily", Projects: projects}
 		saved := &catalogv1.BackupPolicy{Meta: &argonv1.Meta{Name: name}, Spec: spec}

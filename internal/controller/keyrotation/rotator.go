@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -82,7 +83,7 @@ func (m Rotator) switchSecretKey(ctx context.Context, c *argonv1.Cluster) error 
 }
 
 func (m Rotator) reseal(ctx context.Context, c *argonv1.Cluster, secretID string) error {
-	_, err := m.Store.Secrets.Update(ctx, secretID, func(s *argonv1.Secret) error {
+	_, err := m.Store.Secrets.Update(ctx, secretID, func(s *catalogv1.Secret) error {
 		return m.Keys.Reseal(ctx, c.GetFormerSecretKeyId(), c.GetSecretKeyId(), s)
 	})
 	if errors.Is(err, catalog.ErrNotFound) { // the secret was deleted

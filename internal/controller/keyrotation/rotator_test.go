@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
@@ -33,7 +34,7 @@ func newRotator(t *testing.T) (Rotator, string) {
 	must(t, err)
 	store, err := catalog.Create(t.Context(), catalogtest.Start(t), &argonv1.Cluster{Id: "c", SecretKeyId: key})
 	must(t, err)
-	s := &argonv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "password"}}
+	s := &catalogv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "password"}}
 	must(t, keys.Add(t.Context(), key, s, []byte("hunter2"), time.Now()))
 	must(t, store.Secrets.Create(t.Context(), s))
 	return Rotator{Store: store, View: catalog.NewView(store, log), Keys: keys, Log: log}, key

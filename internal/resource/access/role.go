@@ -19,19 +19,20 @@ import (
 
 // subject is an editable copy of a user or a group.
 type subject struct {
+	kind        standard.Kind
 	record      schema.Object
 	user, group string
 	roles       *[]*argonv1.RoleBinding
 }
 
-func userSubject(u *argonv1.User) subject {
+func userSubject(u *catalogv1.User) subject {
 	u = proto.CloneOf(u)
-	return subject{record: u, user: u.GetMeta().GetName(), roles: &u.Spec.Roles}
+	return subject{kind: UserKind(), record: u, user: u.GetMeta().GetName(), roles: &u.Spec.Roles}
 }
 
 func groupSubject(g *catalogv1.Group) subject {
 	g = proto.CloneOf(g)
-	return subject{record: g, group: g.GetMeta().GetName(), roles: &g.Spec.Roles}
+	return subject{kind: GroupKind(), record: g, group: g.GetMeta().GetName(), roles: &g.Spec.Roles}
 }
 
 func subjects(st *catalog.State) (list []subject) {
@@ -112,7 +113,7 @@ func (s Service) RevokeRole(ctx context.Context, req *argonv1.RevokeRoleRequest)
 func (s Service) changeRoles(
 	ctx context.Context, req RoleRequest, change func([]*argonv1.RoleBinding) ([]*argonv1.RoleBinding, error),
 ) error {
-	_, err := s.update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+	_, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		if !administers(resource.RightsOf(ctx, st), req.GetBinding()) {
 			return resource.Errorf(resource.ReasonNotAllowed,
 				"granting or revoking the role %s requires the admin role there", authz.Describe(req.GetBinding()))
@@ -124,14 +125,8 @@ func (s Service) changeRoles(
 		if *sub.roles, err = change(*sub.roles); err != nil {
 			return err
 		}
-		w := standard.Write{Env: s.Env, State: st, Txn: txn}
-		if sub.group != "" {
-			_, err := w.Update(ctx, GroupKind(), sub.record, "spec.roles")
-			return err
-		}
-		s.Env.SetChangedBy(ctx, st, sub.record.GetMeta())
-		txn.Put(sub.record)
-		return w.ResolveReferences(nil, sub.record)
+		_, err = standard.Write{Env: s.Env, State: st, Txn: txn}.Update(ctx, sub.kind, sub.record, "spec.roles")
+		return err
 	})
 	return err
 }

@@ -3,16 +3,19 @@ package access
 import (
 	"cmp"
 	"context"
-	"errors"
+	"maps"
 	"regexp"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/standard"
@@ -32,99 +35,65 @@ func CheckUserName(name string) error {
 }
 
 // TOTPSecretName returns the name of the internal secret that holds a user's TOTP key.
-func TOTPSecretName(u *argonv1.User) string { return "totp-" + u.GetMeta().GetId() }
+func TOTPSecretName(u *catalogv1.User) string { return "totp-" + u.GetMeta().GetId() }
 
 // HashPassword validates and hashes a new password.
-func HashPassword(ctx context.Context, h *authn.Hasher, password string) (string, error) {
+func HashPassword(ctx context.Context, env *resource.Env, password string) (string, error) {
 	if err := authn.CheckPassword(password); err != nil {
 		return "", resource.Invalidf("%w", err)
 	}
-	return h.Hash(ctx, password)
+	return env.Hasher.Hash(ctx, password)
 }
 
-// CreateUser creates a local user.
-func (s Service) CreateUser(ctx context.Context, req *argonv1.CreateUserRequest) (*argonv1.CreateUserResponse, error) {
-	name, hash := req.GetName(), ""
-	err := CheckUserName(name)
-	if err == nil && req.GetPassword() != "" {
-		hash, err = HashPassword(ctx, s.Hasher, req.GetPassword())
+// UserKind returns the rules of users.
+func UserKind() standard.Kind {
+	return standard.Rules[*catalogv1.User, *argonv1.User]{
+		CheckName: CheckUserName, Validate: validateUser, Plan: planUser, Delete: deleteUser, Admit: keepAnAdmin, Show: showUser,
 	}
-	if err != nil {
-		return nil, err
-	}
-	st, err := s.update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		if catalog.Named(&st.Users, name) != nil {
-			return resource.AlreadyExists(catalog.KindUser, name)
-		}
-		u := &argonv1.User{
-			Meta: &argonv1.Meta{Name: name}, Spec: cmp.Or(proto.CloneOf(req.GetSpec()), &argonv1.UserSpec{}),
-			PasswordHash: hash,
-		}
-		return PlanCreateUser(st, txn, u)
-	})
-	if err != nil {
-		return nil, err
-	}
-	return &argonv1.CreateUserResponse{User: UserView(st, catalog.Named(&st.Users, name))}, nil
 }
 
-func planUser(st *catalog.State, txn *catalog.Txn, spec *argonv1.UserSpec) error {
-	spec.Groups = distinct(spec.GetGroups())
-	if err := (standard.Write{State: st, Txn: txn}).ResolveReferences(nil, &argonv1.User{Spec: spec}); err != nil {
-		return err
+func validateUser(u *catalogv1.User) error { return checkBindings(u.GetSpec().GetRoles()...) }
+
+func planUser(ctx context.Context, w standard.Write, _, u *catalogv1.User) (err error) {
+	u.Spec.Groups = distinct(u.GetSpec().GetGroups())
+	if u.GetSpec().GetDisabled() {
+		EndSessions(w.State, w.Txn, u, "")
 	}
-	return cmp.Or(CheckText("display name", spec.GetDisplayName()), checkBindings(spec.GetRoles()...))
+	if password := u.GetSpec().GetPassword(); password != "" {
+		u.PasswordHash, err = HashPassword(ctx, w.Env, password)
+	}
+	return err
 }
 
-// ListUsers returns the users in name order.
-func (s Service) ListUsers(ctx context.Context, req *argonv1.ListUsersRequest) (*argonv1.ListUsersResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
+func showUser(st *catalog.State, _ authz.Rights, u *catalogv1.User, out *argonv1.User) bool {
+	status := &argonv1.UserStatus{HasPassword: u.GetPasswordHash() != "", TotpEnabled: u.GetTotpEnabled(), Oidc: u.GetOidc()}
+	if u.GetOidc() != nil { // Such a user could choose a name in order to get the roles in a document.
+		out.Meta.ManagedBy = "the identity provider"
 	}
-	list, next, err := resource.Page(req, resource.ByNames(&st.Users, req.GetNamePrefix()), func(*argonv1.User) bool { return true })
-	return &argonv1.ListUsersResponse{Users: resource.MapViews(st, list, UserView), NextPageToken: next}, err
+	for _, g := range authz.GroupsOf(st, u) {
+		status.Groups = append(status.Groups, g.GetMeta().GetName())
+	}
+	rights := authz.Of(st, u)
+	if rights.Cluster != authz.None {
+		status.Roles = append(status.Roles, &argonv1.RoleBinding{Role: rights.Cluster, Cluster: true})
+	}
+	for _, key := range slices.Sorted(maps.Keys(rights.Projects)) {
+		status.Roles = append(status.Roles, &argonv1.RoleBinding{Role: rights.Projects[key], Project: record.ProjectName(key)})
+	}
+	out.Status = status
+	return true
 }
 
-// GetUser returns one user.
-func (s Service) GetUser(ctx context.Context, req *argonv1.GetUserRequest) (*argonv1.GetUserResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	u, ok := resource.ByName(&st.Users, req.GetName())
-	if !ok {
-		return nil, resource.NotFound(catalog.KindUser, req.GetName())
-	}
-	return &argonv1.GetUserResponse{User: UserView(st, u)}, nil
-}
-
-// SetUser changes a user. Disabling a user ends the user's sessions, and suspends the user's API
-// tokens and certificates.
-func (s Service) SetUser(ctx context.Context, req *argonv1.SetUserRequest) (*argonv1.SetUserResponse, error) {
-	st, err := s.update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		u, err := editable(catalog.KindUser, &st.Users, req)
-		if err != nil {
-			return err
-		}
-		if err := cmp.Or(setSpec(catalog.KindUser, u.GetSpec(), req), planUser(st, txn, u.GetSpec())); err != nil {
-			return err
-		}
-		if u.GetSpec().GetDisabled() {
-			EndSessions(st, txn, u, "")
-		}
-		s.Env.SetChangedBy(ctx, st, u.GetMeta())
-		txn.Put(u)
+// UserView returns the public form of a user, or nil if u is nil.
+func UserView(st *catalog.State, u *catalogv1.User) *argonv1.User {
+	if u == nil {
 		return nil
-	})
-	if err != nil {
-		return nil, err
 	}
-	return &argonv1.SetUserResponse{User: UserView(st, catalog.Named(&st.Users, req.GetName()))}, nil
+	return UserKind().Resource(st, authz.Of(st, u), u).(*argonv1.User)
 }
 
 // EndSessions deletes a user's sessions and login links, except the credential with the ID keep.
-func EndSessions(st *catalog.State, txn *catalog.Txn, u *argonv1.User, keep string) {
+func EndSessions(st *catalog.State, txn *catalog.Txn, u *catalogv1.User, keep string) {
 	for id, c := range st.Credentials.All() {
 		if c.GetUserId() == u.GetMeta().GetId() && c.GetType() != argonv1.CredentialType_CREDENTIAL_TYPE_API_TOKEN && id != keep {
 			txn.Delete(c)
@@ -132,37 +101,29 @@ func EndSessions(st *catalog.State, txn *catalog.Txn, u *argonv1.User, keep stri
 	}
 }
 
-// RemoveUser removes a user and revokes all of the user's credentials.
-func (s Service) RemoveUser(ctx context.Context, req *argonv1.RemoveUserRequest) (*argonv1.RemoveUserResponse, error) {
-	_, err := s.update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		u, err := editable(catalog.KindUser, &st.Users, req)
-		if err != nil {
-			return err
+func deleteUser(ctx context.Context, w standard.Write, u *catalogv1.User) error {
+	secrets.DeleteInternal(w.State, w.Txn, TOTPSecretName(u))
+	w.Txn.DeleteReceipts(u.GetMeta().GetId())
+	for c := range w.State.Credentials.Values() {
+		if c.GetUserId() == u.GetMeta().GetId() {
+			w.Txn.Delete(c)
 		}
-		secrets.DeleteInternal(st, txn.Delete(u), TOTPSecretName(u))
-		txn.DeleteReceipts(u.GetMeta().GetId())
-		for c := range st.Credentials.Values() {
-			if c.GetUserId() == u.GetMeta().GetId() {
-				txn.Delete(c)
-			}
+	}
+	for c := range w.State.Clients.Values() {
+		if c.GetUserId() == u.GetMeta().GetId() && c.GetRevoked() == nil {
+			c = proto.CloneOf(c)
+			c.Revoked = timestamppb.New(w.Env.Now())
+			c.RevokedBy = resource.CallerName(w.State, w.Env.EntryServer(ctx), resource.CallerFrom(ctx))
+			w.Txn.Put(c)
 		}
-		for c := range st.Clients.Values() {
-			if c.GetUserId() == u.GetMeta().GetId() && c.GetRevoked() == nil {
-				c = proto.CloneOf(c)
-				c.Revoked, c.RevokedBy = timestamppb.New(s.Env.Now()),
-					resource.CallerName(st, s.Env.EntryServer(ctx), resource.CallerFrom(ctx))
-				txn.Put(c)
-			}
-		}
-		return nil
-	})
-	return &argonv1.RemoveUserResponse{}, err
+	}
+	return nil
 }
 
 // Account returns the user for whom a call manages credentials: the named user, or the caller if
 // name is empty. Only a cluster admin may name another user. For a caller that is not a user, the
 // default is AdminUser, which is created on first use.
-func Account(ctx context.Context, env *resource.Env, name string) (*argonv1.User, error) {
+func Account(ctx context.Context, env *resource.Env, name string) (*catalogv1.User, error) {
 	st, err := env.CurrentState(ctx)
 	if err != nil {
 		return nil, err
@@ -176,11 +137,8 @@ func Account(ctx context.Context, env *resource.Env, name string) (*argonv1.User
 	}
 	if name = cmp.Or(name, AdminUser); name == AdminUser && self == nil && catalog.Named(&st.Users, name) == nil {
 		spec := &argonv1.UserSpec{Roles: []*argonv1.RoleBinding{{Role: authz.Admin, Cluster: true}}}
-		err := env.Update(ctx, func(_ *catalog.State, txn *catalog.Txn) error {
-			txn.Create(&argonv1.User{Meta: &argonv1.Meta{Name: name}, Spec: spec})
-			return nil
-		})
-		if err == nil || errors.Is(err, catalog.ErrExists) {
+		err := standard.Create(ctx, env, UserKind(), &argonv1.User{Meta: &argonv1.Meta{Name: name}, Spec: spec})
+		if err == nil || resource.ReasonOf(ctx, err) == resource.ReasonExists {
 			st, err = env.CurrentState(ctx)
 		}
 		if err != nil {
@@ -192,13 +150,4 @@ func Account(ctx context.Context, env *resource.Env, name string) (*argonv1.User
 		return nil, resource.NotFound(catalog.KindUser, name)
 	}
 	return u, nil
-}
-
-// PlanCreateUser validates the spec of a new user, and adds the user to a transaction.
-func PlanCreateUser(st *catalog.State, txn *catalog.Txn, u *argonv1.User) error {
-	if err := planUser(st, txn, u.GetSpec()); err != nil {
-		return err
-	}
-	txn.Create(u)
-	return nil
 }

@@ -98,7 +98,7 @@ func resolveAppImage(st *catalog.State, app *argonv1.App) error {
 	if c.GetImageId() == "" {
 		return resource.Invalidf("%s: an image is required", is)
 	}
-	i, _ := resource.ByNameOrID(st, &st.Images, c.GetImageId())
+	i, _ := st.Resolve(catalog.KindImage, c.GetImageId()).(*argonv1.Image)
 	switch {
 	case i == nil:
 		return resource.NotFound("image", c.GetImageId())

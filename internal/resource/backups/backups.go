@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/backup/retention"
@@ -39,7 +40,7 @@ type Service struct {
 // stored is a backup with its target.
 type stored struct {
 	*argonv1.Backup
-	target *argonv1.BackupTarget
+	target *catalogv1.BackupTarget
 }
 
 func backupView(st *catalog.State, b stored) *argonv1.BackupView {
@@ -58,7 +59,7 @@ func mayAccess(ctx context.Context, st *catalog.State, b *argonv1.Backup) bool {
 
 // listing holds the backups that the caller may access in one target.
 type listing struct {
-	target     *argonv1.BackupTarget
+	target     *catalogv1.BackupTarget
 	backups    []*argonv1.Backup
 	unreadable []string
 	err        error
@@ -279,16 +280,16 @@ func (s Service) RemoveBackup(ctx context.Context, req *argonv1.RemoveBackupRequ
 		func(ctx context.Context, r *repo.Repository) error { return r.Remove(ctx, id) }); err != nil {
 		return nil, err
 	}
-	return &argonv1.RemoveBackupResponse{}, UpdateTarget(ctx, s.Env, b.target, func(t *argonv1.BackupTarget) { ForgetDamage(t, id) })
+	return &argonv1.RemoveBackupResponse{}, UpdateTarget(ctx, s.Env, b.target, func(t *catalogv1.BackupTarget) { ForgetDamage(t, id) })
 }
 
 // ForgetDamage removes backups from a target's list of damaged ones.
-func ForgetDamage(t *argonv1.BackupTarget, ids ...string) {
+func ForgetDamage(t *catalogv1.BackupTarget, ids ...string) {
 	t.DamagedBackupIds = slices.DeleteFunc(t.DamagedBackupIds, func(id string) bool { return slices.Contains(ids, id) })
 }
 
 // UpdateTarget changes the status of a target, if it still exists.
-func UpdateTarget(ctx context.Context, env *resource.Env, t *argonv1.BackupTarget, change func(*argonv1.BackupTarget)) error {
+func UpdateTarget(ctx context.Context, env *resource.Env, t *catalogv1.BackupTarget, change func(*catalogv1.BackupTarget)) error {
 	return env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		if old := st.BackupTargets.Get(t.GetMeta().GetId()); old != nil {
 			next := proto.CloneOf(old)
@@ -323,7 +324,7 @@ func (s Service) CreateBackup(ctx context.Context, req *argonv1.CreateBackupRequ
 }
 
 func checkBackup(
-	st *catalog.State, t *argonv1.BackupTarget, subject *argonv1.BackupSubject, req *argonv1.CreateBackupRequest,
+	st *catalog.State, t *catalogv1.BackupTarget, subject *argonv1.BackupSubject, req *argonv1.CreateBackupRequest,
 	admin bool,
 ) error {
 	w, err := backupplan.Find(st, subject)

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -24,7 +25,7 @@ func callerName(ctx context.Context, env *resource.Env) string {
 }
 
 // submit queues a job on behalf of the caller.
-func submit(ctx context.Context, env *resource.Env, t *argonv1.BackupTarget, j *argonv1.BackupJob) (*argonv1.BackupJob, error) {
+func submit(ctx context.Context, env *resource.Env, t *catalogv1.BackupTarget, j *argonv1.BackupJob) (*argonv1.BackupJob, error) {
 	j.Target = t.GetMeta().GetName()
 	return j, env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		current := st.BackupTargets.Get(t.GetMeta().GetId())

@@ -117,9 +117,9 @@ func (s Policies) RunBackupPolicy(ctx context.Context, req *argonv1.RunBackupPol
 	if err != nil {
 		return nil, err
 	}
-	p, err := find(catalog.KindBackupPolicy, &st.BackupPolicies, resource.AnyRevision(req.GetName()))
-	if err != nil {
-		return nil, err
+	p := catalog.Named(&st.BackupPolicies, req.GetName())
+	if p == nil {
+		return nil, resource.NotFound(catalog.KindBackupPolicy, req.GetName())
 	}
 	jobs, err := StartJobs(ctx, s.Env, st, backupplan.PolicyJobs(st, p), callerName(ctx, s.Env))
 	return &argonv1.RunBackupPolicyResponse{Jobs: jobs}, err

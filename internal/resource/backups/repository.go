@@ -12,7 +12,9 @@ import (
 	"strings"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/backup/backend"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/backup/target"
@@ -21,23 +23,24 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // targetTimeout bounds an API call's metadata requests to one target.
 const targetTimeout = time.Minute
 
-// Access holds the secrets of a target.
-type Access struct {
+// access holds the secrets of a target.
+type access struct {
 	Credentials string `json:"credentials"`
 	RecoveryKey string `json:"recoveryKey"`
 }
 
-func secretName(t *argonv1.BackupTarget) string {
+func secretName(t *catalogv1.BackupTarget) string {
 	return "backup-" + strings.ToLower(t.GetMeta().GetId())
 }
 
-// AccessOf decrypts the secrets of a target.
-func AccessOf(ctx context.Context, env *resource.Env, st *catalog.State, t *argonv1.BackupTarget) (a Access, err error) {
+// accessOf decrypts the secrets of a target.
+func accessOf(ctx context.Context, env *resource.Env, st *catalog.State, t *catalogv1.BackupTarget) (a access, err error) {
 	value, err := secrets.OpenInternal(ctx, env.Secrets, st, secretName(t))
 	if err == nil {
 		err = json.Unmarshal(value, &a)
@@ -48,16 +51,16 @@ func AccessOf(ctx context.Context, env *resource.Env, st *catalog.State, t *argo
 	return a, nil
 }
 
-func (a Access) store(ctx context.Context, env *resource.Env, st *catalog.State, txn *catalog.Txn, t *argonv1.BackupTarget) error {
+func (a access) store(ctx context.Context, w standard.Write, t *catalogv1.BackupTarget) error {
 	value, err := json.Marshal(a)
 	if err != nil {
 		return err
 	}
-	return secrets.PutInternal(ctx, env.Secrets, st, txn, secretName(t), value, env.Now())
+	return secrets.StoreField(ctx, w, secretName(t), string(value))
 }
 
 // open connects to a repository. If the location has none and mayCreate is set, it creates one.
-func (a Access) open(ctx context.Context, spec *argonv1.BackupTargetSpec, mayCreate bool) (r *repo.Repository, created bool, err error) {
+func (a access) open(ctx context.Context, spec *argonv1.BackupTargetSpec, mayCreate bool) (r *repo.Repository, created bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, targetTimeout)
 	defer cancel()
 	key, err := repo.ParseKey(a.RecoveryKey)
@@ -82,10 +85,10 @@ func (a Access) open(ctx context.Context, spec *argonv1.BackupTargetSpec, mayCre
 
 // Open returns the repository of a target. The server must hold the whole catalog. Unless there is an
 // error, the caller must call release.
-func Open(ctx context.Context, env *resource.Env, t *argonv1.BackupTarget) (r *repo.Repository, release func(), err error) {
+func Open(ctx context.Context, env *resource.Env, t *catalogv1.BackupTarget) (r *repo.Repository, release func(), err error) {
 	version := fmt.Sprint(t.GetMeta().GetId(), "@", t.GetMeta().GetLastChange().GetFromRevision())
 	return env.Repositories.Acquire(version, func() (*repo.Repository, error) {
-		a, err := AccessOf(ctx, env, env.View.State(), t)
+		a, err := accessOf(ctx, env, env.View.State(), t)
 		if err != nil {
 			return nil, err
 		}
@@ -95,7 +98,7 @@ func Open(ctx context.Context, env *resource.Env, t *argonv1.BackupTarget) (r *r
 }
 
 // TargetError converts an error from a repository to an API error. err may be nil.
-func TargetError(env *resource.Env, t *argonv1.BackupTarget, err error) error {
+func TargetError(env *resource.Env, t *catalogv1.BackupTarget, err error) error {
 	reason, advice := resource.ReasonUnsuitable, ""
 	switch _, coded := errors.AsType[*resource.Error](err); {
 	case err == nil, coded, errors.Is(err, context.Canceled):
@@ -115,7 +118,7 @@ func TargetError(env *resource.Env, t *argonv1.BackupTarget, err error) error {
 
 // withRepository calls use with a target's repository, and bounds its duration.
 func withRepository(
-	ctx context.Context, env *resource.Env, t *argonv1.BackupTarget, use func(context.Context, *repo.Repository) error,
+	ctx context.Context, env *resource.Env, t *catalogv1.BackupTarget, use func(context.Context, *repo.Repository) error,
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, targetTimeout)
 	defer cancel()
@@ -128,14 +131,14 @@ func withRepository(
 }
 
 // mayUse reports whether the caller may use a target in the selected project.
-func mayUse(ctx context.Context, st *catalog.State, t *argonv1.BackupTarget) bool {
-	return resource.IsClusterAdmin(ctx, st) || slices.Contains(t.GetSpec().GetProjects(), record.ProjectName(st.Project()))
+func mayUse(st *catalog.State, caller authz.Rights, t *catalogv1.BackupTarget) bool {
+	return caller.Cluster == authz.Admin || slices.Contains(t.GetSpec().GetProjects(), record.ProjectName(st.Project()))
 }
 
 // usableTargets returns the named target, or all that the caller may use if name is empty.
-func usableTargets(ctx context.Context, st *catalog.State, name string) (list []*argonv1.BackupTarget, err error) {
+func usableTargets(ctx context.Context, st *catalog.State, name string) (list []*catalogv1.BackupTarget, err error) {
 	for _, t := range resource.SortedRecords(&st.BackupTargets) {
-		if mayUse(ctx, st, t) && (name == "" || name == t.GetMeta().GetName()) {
+		if mayUse(st, resource.RightsOf(ctx, st), t) && (name == "" || name == t.GetMeta().GetName()) {
 			list = append(list, t)
 		}
 	}
@@ -146,7 +149,7 @@ func usableTargets(ctx context.Context, st *catalog.State, name string) (list []
 }
 
 // oneTarget is like usableTargets, but requires exactly one result.
-func oneTarget(ctx context.Context, st *catalog.State, name string) (*argonv1.BackupTarget, error) {
+func oneTarget(ctx context.Context, st *catalog.State, name string) (*catalogv1.BackupTarget, error) {
 	switch list, err := usableTargets(ctx, st, name); {
 	case err != nil:
 		return nil, err
@@ -164,7 +167,7 @@ func oneTarget(ctx context.Context, st *catalog.State, name string) (*argonv1.Ba
 		"no backup target is available to project %s: ask a cluster admin to grant one", record.ProjectName(st.Project()))
 }
 
-func checkWritable(t *argonv1.BackupTarget) error {
+func checkWritable(t *catalogv1.BackupTarget) error {
 	if !backupplan.MayWrite(t) {
 		return resource.Errorf(resource.ReasonUnsuitable, "backup target %s is a read-only view as of %s",
 			t.GetMeta().GetName(), t.GetSpec().GetAsOf())
@@ -172,7 +175,7 @@ func checkWritable(t *argonv1.BackupTarget) error {
 	return nil
 }
 
-func checkDeletable(t *argonv1.BackupTarget) error {
+func checkDeletable(t *catalogv1.BackupTarget) error {
 	if t.GetSpec().GetAppendOnly() {
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"backup target %s is append-only: remove and prune backups from another host, with credentials that may delete",

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -129,7 +130,7 @@ const maxRenewals = 50
 // certificate. A caller who is not a cluster admin may only renew the certificate of the call.
 func (s Service) certificateOwner(
 	ctx context.Context, st *catalog.State, req *argonv1.IssueClientCertificateRequest, ttl time.Duration,
-) (*argonv1.User, error) {
+) (*catalogv1.User, error) {
 	switch {
 	case !resource.IsClusterAdmin(ctx, st) && !isRenewal(st, st.Clients.Get(resource.CallerFrom(ctx).Serial), req, ttl):
 		return nil, resource.Errorf(resource.ReasonNotAllowed, "only a cluster admin may create a client certificate")

@@ -39,7 +39,7 @@ func (s Service) Resolve(ctx context.Context, st *catalog.State, source string, 
 	if !resource.IsKnownEnum(policy) {
 		return Resolution{}, resource.Invalidf("invalid pull policy %d (want always, missing or never)", policy)
 	}
-	if i, _ := resource.ByNameOrID(st, &st.Images, source); i != nil {
+	if i, _ := st.Resolve(catalog.KindImage, source).(*argonv1.Image); i != nil {
 		return Resolution{Image: i}, nil
 	}
 	ref, err := image.ParseReference(source)

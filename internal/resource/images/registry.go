@@ -1,7 +1,6 @@
 package images
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/x509"
@@ -9,8 +8,7 @@ import (
 	"strings"
 	"unicode"
 
-	"google.golang.org/protobuf/proto"
-
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
@@ -117,23 +115,12 @@ func (s Service) tryLogin(ctx context.Context, r *argonv1.Registry, password str
 }
 
 func (s Service) putLogin(ctx context.Context, st *catalog.State, txn *catalog.Txn, r *argonv1.Registry, password string) error {
-	name := secretName(r.GetHost())
-	old := catalog.Named(&st.Secrets, name)
-	if old != nil && old.GetRegistry().GetHost() != r.GetHost() {
-		return resource.AlreadyExists("secret", name)
+	login := resource.OwnSecret(st, secretName(r.GetHost()))
+	if len(login.GetValues()) > 0 && login.GetRegistry().GetHost() != r.GetHost() {
+		return resource.AlreadyExists(catalog.KindSecret, login.GetMeta().GetName())
 	}
-	next := cmp.Or(proto.CloneOf(old), &argonv1.Secret{Meta: st.NewMeta(name)})
-	if err := s.Env.Secrets.Add(ctx, st.Cluster.GetSecretKeyId(), next, []byte(password), s.Env.Now()); err != nil {
-		return resource.Errorf(resource.ReasonUnavailable, "encrypt the password for registry %s: %w", r.GetHost(), err)
-	}
-	next.Registry, next.Values = r, next.Values[len(next.Values)-1:]
-	txn.SealedBy(ctx, st.Cluster.GetSecretKeyId())
-	if old == nil {
-		txn.Create(next)
-	} else {
-		txn.Put(next)
-	}
-	return nil
+	login.Registry = r
+	return resource.PutOwnSecret(ctx, s.Env.Secrets, st, txn, login, []byte(password), s.Env.Now())
 }
 
 // ListRegistries returns the project's registry logins, without their passwords.
@@ -142,7 +129,7 @@ func (s Service) ListRegistries(ctx context.Context, req *argonv1.ListRegistries
 	if err != nil {
 		return nil, err
 	}
-	list, next, err := resource.Page(req, resource.ByNames(&st.Secrets, ""), func(s *argonv1.Secret) bool { return s.GetRegistry() != nil })
+	list, next, err := resource.Page(req, resource.ByNames(&st.Secrets, ""), func(s *catalogv1.Secret) bool { return s.GetRegistry() != nil })
 	if err != nil {
 		return nil, err
 	}

@@ -24,7 +24,7 @@ func consistent() Snapshot {
 	st.Servers.Put("S", &argonv1.Server{
 		Meta: &argonv1.Meta{Id: "S", Name: "s"}, Acceleration: argonv1.Acceleration_ACCELERATION_KVM,
 	})
-	st.Projects.Put("P", &argonv1.Project{Meta: &argonv1.Meta{Id: "P", Name: "p"}})
+	st.Projects.Put("P", &catalogv1.Project{Meta: &argonv1.Meta{Id: "P", Name: "p"}})
 	st.Networks.Put("N", &catalogv1.Network{Meta: meta("N")})
 	replicas := []*argonv1.Replica{{ServerId: "S"}}
 	st.Volumes.Put("V", &argonv1.Volume{Meta: meta("V"), SizeBytes: resource.MiB, Replicas: replicas})
@@ -82,7 +82,7 @@ func TestCheck(t *testing.T) {
 			st.Networks.Put("O", &catalogv1.Network{Spec: &argonv1.NetworkSpec{Kind: overlay}})
 		},
 		"violation reference: .* project gone": func(st *catalog.State) {
-			st.BackupTargets.Put("T", &argonv1.BackupTarget{Spec: &argonv1.BackupTargetSpec{Projects: []string{"gone"}}})
+			st.BackupTargets.Put("T", &catalogv1.BackupTarget{Spec: &argonv1.BackupTargetSpec{Projects: []string{"gone"}}})
 		},
 		"warning quota: project p": func(st *catalog.State) {
 			st.Projects.Get("P").Spec = &argonv1.ProjectSpec{Quota: &argonv1.Quota{Cpus: new(uint64)}}

@@ -178,7 +178,7 @@ func checkFloatingIP(s subject, a *catalogv1.FloatingIP) {
 	s.pending("release", a.GetRemoving() || len(a.GetPendingReleases()) > 0)
 }
 
-func checkProject(s subject, p *argonv1.Project) {
+func checkProject(s subject, p *catalogv1.Project) {
 	if p.GetSpec().GetQuota() == nil {
 		return
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/firewall"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/notifiers"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
@@ -15,11 +16,15 @@ import (
 func All() standard.Kinds {
 	return standard.Kinds{
 		access.GroupKind(),
+		access.ProjectKind(),
+		access.UserKind(),
 		backups.PolicyKind(),
+		backups.TargetKind(),
 		devicepools.Kind(),
 		firewall.Kind(),
 		networks.FloatingIPKind(),
 		networks.Kind(),
 		notifiers.Kind(),
+		secrets.Kind(),
 	}
 }

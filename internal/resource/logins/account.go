@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -16,7 +17,7 @@ import (
 
 // localAccount is like access.Account, but rejects a user of the identity provider. Such a user
 // must not get a way to log in that bypasses the provider.
-func (s Service) localAccount(ctx context.Context, name string) (*argonv1.User, error) {
+func (s Service) localAccount(ctx context.Context, name string) (*catalogv1.User, error) {
 	u, err := access.Account(ctx, s.Env, name)
 	if u.GetOidc() != nil {
 		st := s.Env.CachedState(ctx)
@@ -28,7 +29,7 @@ func (s Service) localAccount(ctx context.Context, name string) (*argonv1.User, 
 
 // confirm requires the current password from a caller who changes their own account, so that a
 // stolen session cannot take the account over.
-func (s Service) confirm(ctx context.Context, u *argonv1.User, password string) error {
+func (s Service) confirm(ctx context.Context, u *catalogv1.User, password string) error {
 	caller := resource.CallerFrom(ctx)
 	if self := resource.UserOf(s.Env.CachedState(ctx), caller); self.GetMeta().GetId() != u.GetMeta().GetId() || u.GetPasswordHash() == "" {
 		return nil
@@ -37,7 +38,7 @@ func (s Service) confirm(ctx context.Context, u *argonv1.User, password string) 
 	if err := s.limit(buckets...); err != nil {
 		return err
 	}
-	if ok, err := s.Hasher.Verify(ctx, u.GetPasswordHash(), password); !ok {
+	if ok, err := s.Env.Hasher.Verify(ctx, u.GetPasswordHash(), password); !ok {
 		return cmp.Or(err, error(resource.Errorf(resource.ReasonNotAllowed, "the current password is wrong")))
 	}
 	s.Limiter.Refund(buckets...)
@@ -46,7 +47,7 @@ func (s Service) confirm(ctx context.Context, u *argonv1.User, password string) 
 
 // changeAccount changes how a user logs in, and ends the user's other sessions.
 func (s Service) changeAccount(
-	ctx context.Context, name, currentPassword string, change func(*catalog.State, *catalog.Txn, *argonv1.User) error,
+	ctx context.Context, name, currentPassword string, change func(*catalog.State, *catalog.Txn, *catalogv1.User) error,
 ) error {
 	confirmed, err := s.localAccount(ctx, name)
 	if err != nil {
@@ -75,11 +76,11 @@ func (s Service) changeAccount(
 // SetPassword sets a user's password. Replacing a password also revokes the user's API tokens, because
 // anyone who knew the old password could have created one.
 func (s Service) SetPassword(ctx context.Context, req *argonv1.SetPasswordRequest) (*argonv1.SetPasswordResponse, error) {
-	hash, err := access.HashPassword(ctx, s.Hasher, req.GetPassword())
+	hash, err := access.HashPassword(ctx, s.Env, req.GetPassword())
 	if err != nil {
 		return nil, err
 	}
-	err = s.changeAccount(ctx, req.GetUser(), req.GetCurrentPassword(), func(st *catalog.State, txn *catalog.Txn, u *argonv1.User) error {
+	err = s.changeAccount(ctx, req.GetUser(), req.GetCurrentPassword(), func(st *catalog.State, txn *catalog.Txn, u *catalogv1.User) error {
 		for c := range st.Credentials.Values() {
 			if u.GetPasswordHash() != "" && c.GetUserId() == u.GetMeta().GetId() && c.GetType() == typeToken {
 				txn.Delete(c)
@@ -107,7 +108,7 @@ func (s Service) SetTotp(ctx context.Context, req *argonv1.SetTotpRequest) (*arg
 	if req.GetSecret() != "" && !ok || len(req.GetSecret()) > maxSecret {
 		return nil, resource.Invalidf("the TOTP code does not match the secret: check the clock of the authenticator")
 	}
-	err := s.changeAccount(ctx, req.GetUser(), req.GetCurrentPassword(), func(st *catalog.State, txn *catalog.Txn, u *argonv1.User) error {
+	err := s.changeAccount(ctx, req.GetUser(), req.GetCurrentPassword(), func(st *catalog.State, txn *catalog.Txn, u *catalogv1.User) error {
 		if u.TotpEnabled, u.TotpStep = ok, step; ok {
 			return secrets.PutInternal(ctx, s.Env.Secrets, st, txn, access.TOTPSecretName(u), []byte(req.GetSecret()), s.Env.Now())
 		}

@@ -7,10 +7,12 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/auth/authz"
@@ -40,7 +42,7 @@ const (
 // issue completes the credential c for a user, adds it to a transaction, and returns its token. It
 // also deletes expired credentials, which therefore need no background task.
 func (s Service) issue(
-	ctx context.Context, st *catalog.State, txn *catalog.Txn, u *argonv1.User, c *argonv1.Credential, ttl time.Duration,
+	ctx context.Context, st *catalog.State, txn *catalog.Txn, u *catalogv1.User, c *argonv1.Credential, ttl time.Duration,
 ) (token string, err error) {
 	now := s.Env.Now()
 	var expired, own []*argonv1.Credential
@@ -70,7 +72,7 @@ func (s Service) issue(
 }
 
 // delegate creates a credential for a caller that is already authenticated.
-func (s Service) delegate(ctx context.Context, u *argonv1.User, c *argonv1.Credential, ttl time.Duration) (token string, err error) {
+func (s Service) delegate(ctx context.Context, u *catalogv1.User, c *argonv1.Credential, ttl time.Duration) (token string, err error) {
 	_, err = s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		current := st.Users.Get(u.GetMeta().GetId())
 		if !authz.Active(st, current) {
@@ -139,7 +141,7 @@ func ConsoleURL(st *catalog.State, s *argonv1.Server) string {
 
 // CreateApiToken creates an expiring token that has the roles of its user.
 func (s Service) CreateApiToken(ctx context.Context, req *argonv1.CreateApiTokenRequest) (*argonv1.CreateApiTokenResponse, error) {
-	if err := access.CheckText("description", req.GetDescription()); err != nil {
+	if err := checkDescription(req.GetDescription()); err != nil {
 		return nil, err
 	}
 	u, err := access.Account(ctx, s.Env, req.GetUser())
@@ -191,4 +193,14 @@ func (s Service) RemoveCredential(ctx context.Context, req *argonv1.RemoveCreden
 		return nil
 	})
 	return &argonv1.RemoveCredentialResponse{}, err
+}
+
+const maxDescription = 256
+
+// checkDescription returns an error unless text is one short line.
+func checkDescription(text string) error {
+	if len(text) > maxDescription || strings.ContainsFunc(text, unicode.IsControl) {
+		return resource.Invalidf("invalid description (want one line of at most %d bytes)", maxDescription)
+	}
+	return nil
 }

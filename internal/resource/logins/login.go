@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/auth/authz"
@@ -25,7 +26,6 @@ import (
 // Service implements the operations of AuthService. It is safe for concurrent use.
 type Service struct {
 	Env     *resource.Env
-	Hasher  *authn.Hasher
 	Limiter *authn.Limiter
 }
 
@@ -35,7 +35,7 @@ var errTOTPRequired = errors.New("TOTP code required")
 // proof identifies the user of a login. It runs in the transaction that creates the session, so
 // that it can consume a one-time credential. It must add the user to the transaction, which makes
 // the login conflict with a concurrent password reset.
-type proof func(*catalog.State, *catalog.Txn) (*argonv1.User, error)
+type proof func(*catalog.State, *catalog.Txn) (*catalogv1.User, error)
 
 // GetLoginOptions returns what a client needs before it logs in.
 func (s Service) GetLoginOptions(ctx context.Context, _ *argonv1.GetLoginOptionsRequest) (*argonv1.GetLoginOptionsResponse, error) {
@@ -132,10 +132,10 @@ func (s Service) verifyPassword(ctx context.Context, login *argonv1.PasswordLogi
 		return nil, err
 	}
 	verified := catalog.Named(&st.Users, login.GetUser())
-	if ok, err := s.Hasher.Verify(ctx, verified.GetPasswordHash(), login.GetPassword()); !ok {
+	if ok, err := s.Env.Hasher.Verify(ctx, verified.GetPasswordHash(), login.GetPassword()); !ok {
 		return nil, cmp.Or(err, errWrongPassword())
 	}
-	return func(st *catalog.State, txn *catalog.Txn) (*argonv1.User, error) {
+	return func(st *catalog.State, txn *catalog.Txn) (*catalogv1.User, error) {
 		u := proto.CloneOf(st.Users.Get(verified.GetMeta().GetId()))
 		if u.GetPasswordHash() != verified.GetPasswordHash() {
 			return nil, errWrongPassword()
@@ -151,7 +151,7 @@ func (s Service) verifyPassword(ctx context.Context, login *argonv1.PasswordLogi
 }
 
 // consumeCode verifies a TOTP code and records its time step in u.
-func (s Service) consumeCode(ctx context.Context, st *catalog.State, u *argonv1.User, code string) error {
+func (s Service) consumeCode(ctx context.Context, st *catalog.State, u *catalogv1.User, code string) error {
 	if code == "" {
 		return errTOTPRequired
 	}
@@ -173,7 +173,7 @@ func (s Service) consumeCode(ctx context.Context, st *catalog.State, u *argonv1.
 }
 
 func (s Service) consumeLink(token string) proof {
-	return func(st *catalog.State, txn *catalog.Txn) (*argonv1.User, error) {
+	return func(st *catalog.State, txn *catalog.Txn) (*catalogv1.User, error) {
 		link := authn.FindCredential(st, token)
 		u := st.Users.Get(link.GetUserId())
 		if link.GetType() != typeLink || authn.Expired(link, s.Env.Now()) || u == nil {

@@ -9,11 +9,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/access"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // BeginOidcLogin returns the provider's URL at which a browser logs in. The provider checks that
@@ -66,29 +68,29 @@ func (s Service) verifyGrant(ctx context.Context, req *argonv1.LoginRequest) (pr
 	if err != nil {
 		return nil, providerError(err)
 	}
-	return func(st *catalog.State, txn *catalog.Txn) (*argonv1.User, error) {
-		return recordIdentity(st, txn, id), nil
+	return func(st *catalog.State, txn *catalog.Txn) (*catalogv1.User, error) {
+		return recordIdentity(ctx, standard.Write{Env: s.Env, State: st, Txn: txn}, id)
 	}, nil
 }
 
 // recordIdentity creates or updates the user of a verified identity. Users are matched by issuer and
 // subject only, because a user can often choose the other claims at the provider.
-func recordIdentity(st *catalog.State, txn *catalog.Txn, id authn.Identity) *argonv1.User {
+func recordIdentity(ctx context.Context, w standard.Write, id authn.Identity) (*catalogv1.User, error) {
 	claims := &argonv1.OidcIdentity{Issuer: id.Issuer, Subject: id.Subject, Groups: id.Groups}
-	for u := range st.Users.Values() {
+	for u := range w.State.Users.Values() {
 		if u.GetOidc().GetIssuer() == id.Issuer && u.GetOidc().GetSubject() == id.Subject {
 			u = proto.CloneOf(u)
 			u.Oidc = claims
-			txn.Put(u)
-			return u
+			w.Txn.Put(u)
+			return u, nil
 		}
 	}
-	u := &argonv1.User{Meta: &argonv1.Meta{Name: freeUserName(st, id)}, Spec: &argonv1.UserSpec{}, Oidc: claims}
-	if access.CheckText("display name", id.DisplayName) == nil {
-		u.Spec.DisplayName = id.DisplayName
+	u := &catalogv1.User{Meta: &argonv1.Meta{Name: freeUserName(w.State, id)}, Oidc: claims}
+	u.Spec = &argonv1.UserSpec{DisplayName: id.DisplayName}
+	if standard.Validate(access.UserKind(), u) != nil {
+		u.Spec.DisplayName = ""
 	}
-	txn.Create(u)
-	return u
+	return u, w.Insert(ctx, access.UserKind(), u)
 }
 
 // freeUserName returns the claimed name if it is valid and free, and a derived name otherwise.

@@ -17,8 +17,12 @@ import (
 // This file implements changes to networks that are in use.
 
 func planChange(w standard.Write, old, n *catalogv1.Network) error {
-	if err := checkNotShared(w.State, old); err != nil && old.GetMeta().GetName() != n.GetMeta().GetName() {
-		return err // The new name could be taken in the other projects.
+	for kind := range w.State.Referrers(catalog.KindNetwork, old.GetMeta()) {
+		if kind == catalog.KindProject && old.GetMeta().GetName() != n.GetMeta().GetName() { // The name may be taken there.
+			const shared = "%s is shared with other projects: remove it from them first"
+			return resource.Errorf(resource.ReasonInUse, shared, networkObject(old)).
+				Suggest(resource.Remedy(resource.ActionList, catalog.KindProject, ""))
+		}
 	}
 	switch {
 	case old.GetSpec().GetOverlay().GetMtu() != n.GetSpec().GetOverlay().GetMtu():

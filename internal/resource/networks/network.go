@@ -304,7 +304,7 @@ func firstAddress(m *argonv1.NetworkMember) netip.Addr {
 
 func deleteNetwork(_ context.Context, w standard.Write, n *catalogv1.Network) error {
 	w.Txn.Serialize(w.State.Revision) // An app may be joining the network.
-	return cmp.Or(checkNotShared(w.State, n), checkNoMembers(w.State, n))
+	return checkNoMembers(w.State, n)
 }
 
 // checkNoMembers returns an error if a machine, an app or an app instance is attached to a network.

@@ -63,18 +63,6 @@ func checkTenantFloatingIP(st *catalog.State, a *catalogv1.FloatingIP) error {
 	return nil
 }
 
-// checkNotShared returns an error if other projects may use a network.
-func checkNotShared(st *catalog.State, n *catalogv1.Network) error {
-	for p := range st.Projects.Values() {
-		if slices.Contains(p.GetSpec().GetNetworkIds(), n.GetMeta().GetId()) {
-			return resource.Errorf(resource.ReasonInUse, "%s is shared with other projects: remove it from them first",
-				resource.Object{Kind: "network", Name: n.GetMeta().GetName()}).
-				Suggest(resource.Remedy(resource.ActionList, catalog.KindProject, ""))
-		}
-	}
-	return nil
-}
-
 // withoutOtherProjects returns the state in which a packet is traced. The workloads of other
 // projects look like external hosts, and their networks and rules have no names.
 func withoutOtherProjects(st *catalog.State) *catalog.State {

@@ -51,23 +51,14 @@ func plan(ctx context.Context, w standard.Write, old, n *catalogv1.Notifier) (er
 	if err := cmp.Or(err, checkSpec(spec, keepsSecret || spec.GetSecret() != "")); err != nil {
 		return resource.Invalidf("notifier %s: %w", n.GetMeta().GetName(), err)
 	}
-	if err := store(ctx, w, sender.URLSecretName(n), spec.GetWebhookUrl()); err != nil {
+	if err := secrets.StoreField(ctx, w, sender.URLSecretName(n), spec.GetWebhookUrl()); err != nil {
 		return err
 	}
 	if !keepsSecret {
-		err = store(ctx, w, sender.SecretName(n), spec.GetSecret())
+		err = secrets.StoreField(ctx, w, sender.SecretName(n), spec.GetSecret())
 	}
 	n.Spec.WebhookUrl, n.Spec.Secret = redactedURL(spec), nil
 	return err
-}
-
-// store writes an internal secret, or deletes it if the value is empty.
-func store(ctx context.Context, w standard.Write, name, value string) error {
-	if value == "" {
-		secrets.DeleteInternal(w.State, w.Txn, name)
-		return nil
-	}
-	return secrets.PutInternal(ctx, w.Env.Secrets, w.State, w.Txn, name, []byte(value), w.Env.Now())
 }
 
 func deleteSecrets(_ context.Context, w standard.Write, n *catalogv1.Notifier) error {
@@ -84,7 +75,6 @@ func show(_ *catalog.State, _ authz.Rights, n *catalogv1.Notifier, out *argonv1.
 	return true
 }
 
-// reveal treats an unreadable secret as absent, so that a document can replace it.
 func reveal(ctx context.Context, env *resource.Env, st *catalog.State, n *catalogv1.Notifier, out *argonv1.Notifier) {
 	spec, _ := sender.OpenSpec(ctx, env, st, n)
 	value, _ := secrets.OpenInternal(ctx, env.Secrets, st, sender.SecretName(n))

@@ -1,17 +1,15 @@
 package secrets
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // This file stores the keys and passwords that Argon itself uses, such as the console's TLS key.
@@ -21,20 +19,20 @@ import (
 func PutInternal(
 	ctx context.Context, keys *secret.Keys, st *catalog.State, txn *catalog.Txn, name string, value []byte, now time.Time,
 ) error {
-	st = st.In(record.InternalProject)
-	old := catalog.Named(&st.Secrets, name)
-	next := cmp.Or(proto.CloneOf(old), &argonv1.Secret{Meta: st.NewMeta(name)})
-	if err := keys.Add(ctx, st.Cluster.GetSecretKeyId(), next, value, now); err != nil {
-		return noSecretKey(name, err)
+	return resource.PutOwnSecret(ctx, keys, st, txn, resource.OwnSecret(st.In(record.InternalProject), name), value, now)
+}
+
+// StoreField lets a kind's plan keep a secret field of a spec in an internal secret. An empty value deletes the secret.
+func StoreField(ctx context.Context, w standard.Write, name, value string) error {
+	if stored, err := OpenInternal(ctx, w.Env.Secrets, w.State, name); err == nil && string(stored) == value {
+		return nil
 	}
-	next.Values = next.Values[len(next.Values)-1:]
-	txn.SealedBy(ctx, st.Cluster.GetSecretKeyId())
-	if old == nil {
-		txn.Create(next)
-	} else {
-		txn.Put(next)
+	w.MarkChanged()
+	if value == "" {
+		DeleteInternal(w.State, w.Txn, name)
+		return nil
 	}
-	return nil
+	return PutInternal(ctx, w.Env.Secrets, w.State, w.Txn, name, []byte(value), w.Env.Now())
 }
 
 // DeleteInternal adds the deletion of an internal secret to a transaction, if the secret exists.

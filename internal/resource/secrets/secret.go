@@ -13,90 +13,79 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
-// Service implements the operations on secrets and their encryption keys.
+// Service implements the operations of SecretService.
 type Service struct {
 	Env *resource.Env
 }
 
-// MaxSecret is the maximum size of a secret's value in bytes. It is limited because every copy of
-// the catalog includes all secrets.
+// MaxSecret limits the size of a value in bytes, because every copy of the catalog includes all secrets.
 const MaxSecret = 64 << 10
 
-// SetSecret stores a secret's value. It returns once the value is recorded and every app that uses
-// the secret refers to the new version.
-func (s Service) SetSecret(ctx context.Context, req *argonv1.SetSecretRequest) (*argonv1.SetSecretResponse, error) {
-	name, value := req.GetName(), req.GetValue()
-	if err := resource.CheckName("secret", name); err != nil {
-		return nil, err
+// Kind returns the rules of secrets.
+func Kind() standard.Kind {
+	return standard.Rules[*catalogv1.Secret, *argonv1.Secret]{Plan: plan, Delete: checkUnused, Show: show, Reveal: reveal}
+}
+
+// New returns a secret with a value, which may be nil.
+func New(meta *argonv1.Meta, value []byte) *argonv1.Secret {
+	return &argonv1.Secret{Meta: meta, Spec: &argonv1.SecretSpec{Value: append([]byte{}, value...)}}
+}
+
+// plan moves a value from the spec to a new version, and updates the apps that use the secret.
+func plan(ctx context.Context, w standard.Write, old, s *catalogv1.Secret) error {
+	is, value := resource.Object{Kind: catalog.KindSecret, Name: s.GetMeta().GetName()}, s.GetSpec().GetValue()
+	s.Spec = nil
+	switch {
+	case len(value) > MaxSecret:
+		return resource.Invalidf("%s: value is larger than %s", is, humanize.IBytes(MaxSecret))
+	case old == nil && value == nil:
+		return resource.Invalidf("%s: value is required", is)
+	case old == nil:
+		return resource.Seal(ctx, w.Env.Secrets, w.State, w.Txn, s, value, w.Env.Now())
+	case old.GetRegistry() != nil:
+		const managed = "%s is the login for registry %s: log in again to change it"
+		return resource.Errorf(resource.ReasonInUse, managed, is, old.GetRegistry().GetHost())
 	}
-	if len(value) == 0 && !req.GetAllowEmpty() || len(value) > MaxSecret {
-		return nil, resource.Invalidf("%s: invalid size of %d bytes (want 1 byte to %s)",
-			resource.Object{Kind: "secret", Name: name}, len(value), humanize.IBytes(MaxSecret))
+	if err := checkNotStoreKey(w.State, is.Name); err != nil || value == nil {
+		return err
 	}
-	same, updated := false, map[string]uint32{}
-	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		old, known := resource.ByName(&st.Secrets, name)
-		next := &argonv1.Secret{Meta: st.NewMeta(name)}
-		same = false
-		clear(updated)
-		if r := old.GetRegistry(); r != nil {
-			return resource.Errorf(resource.ReasonInUse, "%s is the login for registry %s: log in again to change it",
-				resource.Object{Kind: "secret", Name: name}, r.GetHost())
-		}
-		if known {
-			if err := cmp.Or(resource.CheckRevision("secret", old.GetMeta(), req), checkNotStoreKey(st, name)); err != nil {
-				return err
-			}
-			was, err := s.Env.Secrets.Open(ctx, old, secret.Latest(old))
-			same, next = err == nil && bytes.Equal(was, value), proto.CloneOf(old)
-		}
-		if !same {
-			next.Values = neededValues(st, next)
-			if err := s.Env.Secrets.Add(ctx, st.Cluster.GetSecretKeyId(), next, value, s.Env.Now()); err != nil {
-				return noSecretKey(name, err)
-			}
-			txn.SealedBy(ctx, st.Cluster.GetSecretKeyId())
-		}
-		if err := resource.SetLabels("secret", next.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
+	if was, err := w.Env.Secrets.Open(ctx, old, secret.Latest(old)); err != nil || !bytes.Equal(was, value) {
+		w.MarkChanged()
+		s.Values = neededValues(w.State, s)
+		if err := resource.Seal(ctx, w.Env.Secrets, w.State, w.Txn, s, value, w.Env.Now()); err != nil {
 			return err
 		}
-		same = same && proto.Equal(old, next)
-		if !known {
-			txn.Create(next)
-			return nil
-		}
-		for app := range st.AppsWith(name) {
-			if app := withLatest(st, app, next, timestamppb.New(s.Env.Now())); app != nil {
-				txn.Put(app)
-				if app.GetSpec().GetJob() == nil && app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
-					updated[app.GetMeta().GetName()] = app.GetRevision()
-				}
-				same = false
-			}
-		}
-		if !same {
-			s.Env.SetChangedBy(ctx, st, next.GetMeta())
-			txn.Put(next)
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
 	}
-	now, ok := resource.ByName(&st.Secrets, name)
-	if !ok {
-		return nil, resource.NotFound("secret", name)
+	updateApps(w, s)
+	return nil
+}
+
+// updateApps gives the latest version of a secret to the apps that use it.
+func updateApps(w standard.Write, s *catalogv1.Secret) {
+	w.Report.UpdatedApps = map[string]uint32{}
+	for old := range w.State.AppsWith(s.GetMeta().GetName()) {
+		app := withLatest(w.State, old, s, timestamppb.New(w.Env.Now()))
+		if app == nil {
+			continue
+		}
+		w.MarkChanged()
+		w.Txn.Put(app)
+		if app.GetSpec().GetJob() == nil && app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+			w.Report.UpdatedApps[app.GetMeta().GetName()] = app.GetRevision()
+		}
 	}
-	return &argonv1.SetSecretResponse{Secret: SecretView(st, now), Unchanged: same, UpdatedApps: updated}, nil
 }
 
 // checkNotStoreKey returns an error if a secret holds the key of a Ceph store.
@@ -108,19 +97,9 @@ func checkNotStoreKey(st *catalog.State, name string) error {
 	return nil
 }
 
-func noSecretKey(name string, err error) error {
-	if errors.Is(err, secret.ErrNoKey) {
-		return resource.Errorf(resource.ReasonUnavailable,
-			"encrypt %s: %w; try again, unless the servers that had the key are permanently lost",
-			resource.Object{Kind: "secret", Name: name}, err).
-			Suggest(resource.Remedy(resource.ActionReadHelp, "secret", ""))
-	}
-	return err
-}
-
 // neededValues returns the versions of a secret that instances use or that an automatic rollback of
 // an app would need.
-func neededValues(st *catalog.State, s *argonv1.Secret) (kept []*argonv1.SecretValue) {
+func neededValues(st *catalog.State, s *catalogv1.Secret) (kept []*argonv1.SecretValue) {
 	used := map[uint32]bool{secret.Latest(s): true}
 	note := func(spec *argonv1.MachineSpec) {
 		for _, use := range spec.GetContainer().GetSecrets() {
@@ -152,7 +131,7 @@ const keptValues = 8
 // withLatest returns a new revision of the app, updated to use the secret's latest version. It
 // returns nil if the app already uses that version. An app that was rolled back may still use an
 // older version.
-func withLatest(st *catalog.State, app *argonv1.App, s *argonv1.Secret, now *timestamppb.Timestamp) *argonv1.App {
+func withLatest(st *catalog.State, app *argonv1.App, s *catalogv1.Secret, now *timestamppb.Timestamp) *argonv1.App {
 	app = proto.CloneOf(app)
 	old := proto.CloneOf(app.GetSpec())
 	for _, use := range app.GetSpec().GetTemplate().GetContainer().GetSecrets() {
@@ -167,27 +146,25 @@ func withLatest(st *catalog.State, app *argonv1.App, s *argonv1.Secret, now *tim
 	return app
 }
 
-func (s Service) ListSecrets(ctx context.Context, req *argonv1.ListSecretsRequest) (*argonv1.ListSecretsResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
+func show(st *catalog.State, _ authz.Rights, s *catalogv1.Secret, out *argonv1.Secret) bool {
+	name := s.GetMeta().GetName()
+	if store := cephrecord.StoreWithKey(st, name); store != nil {
+		out.Meta.ManagedBy = "store " + store.GetMeta().GetName()
+	} else if r := s.GetRegistry(); r != nil {
+		out.Meta.ManagedBy = "registry " + r.GetHost()
 	}
-	list, next, err := resource.Page(req, resource.ByNames(&st.Secrets, req.GetNamePrefix()), func(*argonv1.Secret) bool { return true })
-	if err != nil {
-		return nil, err
+	out.Status = &argonv1.SecretStatus{Version: secret.Latest(s)}
+	if n := len(s.GetValues()); n > 0 {
+		out.Status.Since = s.GetValues()[n-1].GetSince()
 	}
-	return &argonv1.ListSecretsResponse{Secrets: resource.MapViews(st, list, SecretView), NextPageToken: next}, nil
+	out.Status.Apps, out.Status.Machines = secretUsers(st, name)
+	return true
 }
 
-// SecretView returns a secret as the API presents it, without the secret's values.
-func SecretView(st *catalog.State, s *argonv1.Secret) *argonv1.SecretView {
-	s = proto.CloneOf(s)
-	for _, v := range s.GetValues() {
-		v.Ciphertext = nil
+func reveal(ctx context.Context, env *resource.Env, _ *catalog.State, s *catalogv1.Secret, out *argonv1.Secret) {
+	if value, err := env.Secrets.Open(ctx, s, secret.Latest(s)); err == nil {
+		out.Spec = New(nil, value).GetSpec()
 	}
-	v := &argonv1.SecretView{Secret: s}
-	v.Apps, v.Machines = secretUsers(st, s.GetMeta().GetName())
-	return v
 }
 
 // secretUsers returns the names of the apps that use a secret or whose instances still have it, and
@@ -208,34 +185,16 @@ func secretUsers(st *catalog.State, name string) (apps, machines []string) {
 	return slices.Compact(apps), machines
 }
 
-// RemoveSecret deletes a secret that is not in use.
-func (s Service) RemoveSecret(ctx context.Context, req *argonv1.RemoveSecretRequest) (*argonv1.RemoveSecretResponse, error) {
-	name := req.GetName()
-	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		old, ok := resource.ByName(&st.Secrets, name)
-		if !ok {
-			return resource.NotFound("secret", name)
-		}
-		if err := cmp.Or(resource.CheckRevision("secret", old.GetMeta(), req), checkNotStoreKey(st, name)); err != nil {
-			return err
-		}
-		apps, machines := secretUsers(st, name)
-		if len(apps) > 0 {
-			return resource.Errorf(resource.ReasonInUse, "%s: used by app %s: remove the secret from the app first",
-				resource.Object{Kind: "secret", Name: name}, strings.Join(apps, ", "))
-		}
-		if len(machines) > 0 {
-			return resource.Errorf(resource.ReasonInUse,
-				"%s: used by machine %s: remove the secret from the machine first",
-				resource.Object{Kind: "secret", Name: name}, strings.Join(machines, ", "))
-		}
-		txn.Delete(old)
-		return nil
-	})
-	if err != nil {
-		return nil, err
+func checkUnused(_ context.Context, w standard.Write, s *catalogv1.Secret) error {
+	const used = "%s: used by %s %s: remove the secret from the %[2]s first"
+	is := resource.Object{Kind: catalog.KindSecret, Name: s.GetMeta().GetName()}
+	switch apps, machines := secretUsers(w.State, is.Name); {
+	case len(apps) > 0:
+		return resource.Errorf(resource.ReasonInUse, used, is, catalog.KindApp, strings.Join(apps, ", "))
+	case len(machines) > 0:
+		return resource.Errorf(resource.ReasonInUse, used, is, catalog.KindMachine, strings.Join(machines, ", "))
 	}
-	return &argonv1.RemoveSecretResponse{}, nil
+	return checkNotStoreKey(w.State, is.Name)
 }
 
 // FetchSecretKey returns one of this server's secret encryption keys to another server.

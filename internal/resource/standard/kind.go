@@ -18,9 +18,11 @@ import (
 )
 
 // Rules holds the rules of a kind that the schema cannot declare. R is the stored record, and P is the public resource.
-// Each function is optional, may run several times for one request, and must have no effect outside its arguments. The
-// argument old is nil at creation.
+// Each function is optional, may run several times for one request, and must have no effect outside its arguments (but
+// see Report.Effect). The argument old is nil at creation.
 type Rules[R, P schema.Object] struct {
+	// CheckName replaces the rule that a name is a DNS label.
+	CheckName func(string) error
 	// Check refuses what this caller may not ask for. It sees the spec without defaults.
 	Check func(ctx context.Context, w Write, old, r R) error
 	// Default fills in the computed fields of a spec that are empty, and gives values their canonical form.
@@ -53,6 +55,7 @@ type Kind interface {
 	// Resource returns the public form of a record, or nil if r is nil or the caller may not see it.
 	Resource(st *catalog.State, caller authz.Rights, r schema.Object) schema.Object
 
+	checkName(name string) error
 	complete(ctx context.Context, w Write, old, r schema.Object) error
 	validate(r schema.Object) error
 	plan(ctx context.Context, w Write, old, r schema.Object) error
@@ -81,6 +84,13 @@ func (k Rules[R, P]) Resource(st *catalog.State, caller authz.Rights, r schema.O
 		return nil
 	}
 	return out
+}
+
+func (k Rules[R, P]) checkName(name string) error {
+	if k.CheckName == nil {
+		return resource.CheckName(k.Name(), name)
+	}
+	return k.CheckName(name)
 }
 
 func (k Rules[R, P]) complete(ctx context.Context, w Write, old, r schema.Object) (err error) {
@@ -129,9 +139,6 @@ func (k Rules[R, P]) inspect(ctx context.Context, env *resource.Env, st *catalog
 }
 
 func (k Rules[R, P]) reveal(ctx context.Context, env *resource.Env, st *catalog.State, r, out schema.Object) {
-	for _, f := range schema.Fields(out, schema.IsSecret) {
-		f.Inherit(out, r)
-	}
 	if k.Reveal != nil {
 		k.Reveal(ctx, env, st, r.(R), out.(P))
 	}

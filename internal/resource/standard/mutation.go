@@ -26,16 +26,16 @@ type Mutation interface {
 func (s Service) CreateResource(
 	ctx context.Context, req *argonv1.CreateResourceRequest,
 ) (*argonv1.CreateResourceResponse, error) {
-	r, warnings, err := s.commit(ctx, req)
-	return &argonv1.CreateResourceResponse{Resource: r, Warnings: warnings}, err
+	r, report, err := s.commit(ctx, req)
+	return &argonv1.CreateResourceResponse{Resource: r, Warnings: report.Warnings}, err
 }
 
 // UpdateResource changes a resource.
 func (s Service) UpdateResource(
 	ctx context.Context, req *argonv1.UpdateResourceRequest,
 ) (*argonv1.UpdateResourceResponse, error) {
-	r, warnings, err := s.commit(ctx, req)
-	return &argonv1.UpdateResourceResponse{Resource: r, Warnings: warnings}, err
+	r, report, err := s.commit(ctx, req)
+	return &argonv1.UpdateResourceResponse{Resource: r, Warnings: report.Warnings, UpdatedApps: report.UpdatedApps}, err
 }
 
 // DeleteResource deletes a resource.
@@ -53,7 +53,7 @@ func (s Service) Preview(ctx context.Context, st *catalog.State, req Mutation) (
 		return nil, err
 	}
 	return s.Env.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
-		_, err := Write{Env: s.Env, State: st, Txn: txn}.add(ctx, k, req)
+		_, err := Write{Env: s.Env, State: st, Txn: txn, DryRun: true}.add(ctx, k, req)
 		return err
 	})
 }
@@ -63,16 +63,23 @@ func (s Service) kindIn(req proto.Message) (Kind, error) {
 	return s.Kinds.Named(name)
 }
 
-// commit carries out a mutation. Except for a deletion, it returns the resource and the warnings about it.
-func (s Service) commit(ctx context.Context, req Mutation) (*argonv1.Resource, []string, error) {
+// commit carries out a mutation. Except for a deletion, it returns the resource and a report.
+func (s Service) commit(ctx context.Context, req Mutation) (_ *argonv1.Resource, report Report, err error) {
+	defer func() {
+		if err != nil && report.Effect != "" {
+			err = resource.Errorf(resource.ReasonInterrupted, "%s: %w", report.Effect, err)
+		}
+	}()
 	k, err := s.kindIn(req)
 	if err != nil {
-		return nil, nil, err
+		return nil, report, err
 	}
 	var id string
 	var after *catalog.State
 	plan := func(st *catalog.State, txn *catalog.Txn) (err error) {
-		id, err = Write{Env: s.Env, State: st, Txn: txn}.addOnce(ctx, k, req)
+		report = Report{Effect: report.Effect}
+		w := Write{Env: s.Env, State: st, Txn: txn, DryRun: req.GetValidateOnly(), Report: &report}
+		id, err = w.addOnce(ctx, k, req)
 		if req.GetValidateOnly() {
 			after, _ = txn.Preview(st)
 		}
@@ -80,19 +87,20 @@ func (s Service) commit(ctx context.Context, req Mutation) (*argonv1.Resource, [
 	}
 	err = s.Env.UpdateOrValidate(ctx, req.GetValidateOnly(), plan)
 	if _, isDeletion := req.(*argonv1.DeleteResourceRequest); err != nil || isDeletion {
-		return nil, nil, err
+		return nil, report, err
 	}
 	if !req.GetValidateOnly() {
 		if after, err = s.Env.CurrentState(ctx); err != nil {
-			return nil, nil, err
+			return nil, report, err
 		}
 	}
 	shown := k.Resource(after, resource.RightsOf(ctx, after), after.ByID(k.Name(), id))
 	if shown == nil {
 		const gone = "the request has succeeded, but the %s was then removed"
-		return nil, nil, resource.Errorf(resource.ReasonNotFound, gone, schema.Noun(k.Name()))
+		return nil, report, resource.Errorf(resource.ReasonNotFound, gone, schema.Noun(k.Name()))
 	}
-	return schema.Wrap(shown), k.warn(shown), nil
+	report.Warnings = append(report.Warnings, k.warn(shown)...)
+	return schema.Wrap(shown), report, nil
 }
 
 // add adds a mutation to the transaction, and returns the ID of its record.
@@ -123,8 +131,9 @@ func (w Write) addOnce(ctx context.Context, k Kind, req Mutation) (id string, er
 	case earlier != nil:
 		return "", resource.Invalidf("the request ID %.80q was already used for another request", req.GetRequestId())
 	}
-	if id, err = w.add(ctx, k, req); err != nil {
-		return "", err
+	id, err = w.add(ctx, k, req)
+	if _, isDeletion := req.(*argonv1.DeleteResourceRequest); err != nil || isDeletion && id == caller {
+		return id, err // The receipts of a user are deleted with the user.
 	}
 	return id, w.Txn.AddReceipt(ctx, caller, req.GetRequestId(), catalog.Receipt{Digest: content, RecordID: id})
 }

@@ -84,29 +84,6 @@ func (s Service) list(
 	return res, err
 }
 
-// ListWithSecrets returns all resources of a kind that the caller may see. For a cluster admin they have their secret
-// fields, which may be compared but must never be returned.
-func (s Service) ListWithSecrets(ctx context.Context, kind string) (list []schema.Object, err error) {
-	k, err := s.Kinds.Named(kind)
-	if err != nil {
-		return nil, err
-	}
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	res, err := s.list(ctx, st, &argonv1.ListResourcesRequest{Kind: kind})
-	admin := resource.IsClusterAdmin(ctx, st)
-	for _, wrapped := range res.GetResources() {
-		shown := schema.Unwrap(wrapped)
-		if admin {
-			k.reveal(ctx, s.Env, st, st.Lookup(kind, shown.GetMeta().GetName()), shown)
-		}
-		list = append(list, shown)
-	}
-	return list, err
-}
-
 // WatchResources sends the differences between successive lists. A status can depend on any record, so no change of
 // the catalog can be ignored. A watch therefore pauses in proportion to the cost of its last list.
 func (s Service) WatchResources(

@@ -21,9 +21,9 @@ import (
 // This file keeps references from dangling. A transaction that adds a reference also writes its target. It therefore
 // conflicts with a deletion of the target that has not seen the reference.
 
-// ResolveReferences checks the references that r has and old lacks, and gives all of them their stored form. old may
+// resolveReferences checks the references that r has and old lacks, and gives all of them their stored form. old may
 // be nil.
-func (w Write) ResolveReferences(old, r schema.Object) (err error) {
+func (w Write) resolveReferences(old, r schema.Object) (err error) {
 	w.State = w.State.InProjectOf(r)
 	known := map[schema.Reference]string{}
 	if old != nil {
@@ -60,9 +60,9 @@ func (w Write) resolve(ref schema.Reference) (string, error) {
 	return ref.Name, nil
 }
 
-// ReleaseReferences prepares the deletion of a record. It drops the references that are declared to go with their
+// releaseReferences prepares the deletion of a record. It drops the references that are declared to go with their
 // target, and returns an error that lists the resources which still need the record.
-func (w Write) ReleaseReferences(ctx context.Context, kind string, target *argonv1.Meta) error {
+func (w Write) releaseReferences(ctx context.Context, kind string, target *argonv1.Meta) error {
 	with := func(policy argonv1.OnDelete) func(schema.Reference) bool {
 		return func(ref schema.Reference) bool {
 			return ref.Kind == kind && ref.OnDelete == policy && (ref.Name == target.GetName() || ref.Name == target.GetId())

@@ -1,6 +1,7 @@
 package standard
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,8 +22,39 @@ type Write struct {
 	Env   *resource.Env
 	State *catalog.State
 	Txn   *catalog.Txn
-	// Restoring accepts missing targets in the references that may outlive their targets anyway.
+	// Restoring accepts missing targets in the references that may outlive their targets anyway, and omits the
+	// resources that a creation would bring along.
 	Restoring bool
+	// DryRun is set if the transaction will not be committed.
+	DryRun bool
+	// Report may be nil. A kind's plan always gets one.
+	Report *Report
+
+	changed *bool // See MarkChanged.
+}
+
+// Report holds what a kind's plan tells the client.
+type Report struct {
+	Warnings []string
+	// UpdatedApps is as in argonv1.UpdateResourceResponse.
+	UpdatedApps map[string]uint32
+	// Effect describes a change outside the catalog, which a later failure of the request does not undo. The change
+	// must be idempotent, and a dry run must omit it.
+	Effect string
+}
+
+// Warnf adds a warning to the report. Only a kind's plan may call it.
+func (w Write) Warnf(format string, args ...any) {
+	w.Report.Warnings = append(w.Report.Warnings, fmt.Sprintf(format, args...))
+}
+
+// MarkChanged lets a kind's plan report a change of the spec that the record's spec does not show: a new secret.
+func (w Write) MarkChanged() { *w.changed = true }
+
+// In returns a Write that adds to the same transaction in another project.
+func (w Write) In(project string) Write {
+	w.State = w.State.In(project)
+	return w
 }
 
 // Create is like Write.Create, in a transaction of its own.
@@ -43,16 +75,26 @@ func Delete(ctx context.Context, env *resource.Env, k Kind, name string) error {
 
 // Create adds a record with the name and the writable fields of from, which is a resource or a record.
 func (w Write) Create(ctx context.Context, k Kind, from schema.Object) (id string, err error) {
-	name := from.GetMeta().GetName()
-	if err := w.checkNewName(k, name); err != nil {
-		return "", err
+	r := w.State.NewRecord(k.Name(), from.GetMeta().GetName())
+	return r.GetMeta().GetId(), w.create(ctx, k, r, from)
+}
+
+// Insert is like Create for a record whose other fields are kept, as is its ID if it has one. It completes r.
+func (w Write) Insert(ctx context.Context, k Kind, r schema.Object) error {
+	from, empty := proto.CloneOf(r), w.State.NewRecord(k.Name(), r.GetMeta().GetName())
+	empty.GetMeta().Id = cmp.Or(r.GetMeta().GetId(), empty.GetMeta().GetId())
+	return w.create(ctx, k, schema.Fill(r, empty.GetMeta(), schema.Spec(empty)), from)
+}
+
+func (w Write) create(ctx context.Context, k Kind, r, from schema.Object) error {
+	if err := w.checkNewName(k, r.GetMeta().GetName()); err != nil {
+		return err
 	}
-	r := w.State.NewRecord(k.Name(), name)
 	if err := w.prepare(ctx, k, nil, r, from, schema.Writable()); err != nil {
-		return "", err
+		return err
 	}
 	w.Txn.CreateUnchecked(r)
-	return r.GetMeta().GetId(), k.admit(w)
+	return k.admit(w)
 }
 
 // Update copies the fields at the given paths to the record that has the name of from. Without paths, it copies the
@@ -98,10 +140,10 @@ func (w Write) Delete(ctx context.Context, k Kind, meta *argonv1.Meta) (id strin
 		return "", err
 	}
 	r := proto.CloneOf(old)
-	if err := k.delete(ctx, w, r); err != nil {
+	if err := w.releaseReferences(ctx, k.Name(), old.GetMeta()); err != nil {
 		return "", err
 	}
-	if err := w.ReleaseReferences(ctx, k.Name(), old.GetMeta()); err != nil {
+	if err := k.delete(ctx, w, r); err != nil {
 		return "", err
 	}
 	if isDeleting(r) {
@@ -114,8 +156,12 @@ func (w Write) Delete(ctx context.Context, k Kind, meta *argonv1.Meta) (id strin
 
 // prepare takes the steps that creations and updates share. It modifies r. old is nil for a creation.
 func (w Write) prepare(ctx context.Context, k Kind, old, r, from schema.Object, paths []string) error {
+	w.Report, w.changed = cmp.Or(w.Report, &Report{}), new(bool)
 	if err := merge(r, from, paths); err != nil {
 		return invalid(k, r, err)
+	}
+	if err := w.copySecrets(ctx, k, r); err != nil {
+		return err
 	}
 	if old != nil {
 		keepOmitted(old, r, paths)
@@ -126,18 +172,40 @@ func (w Write) prepare(ctx context.Context, k Kind, old, r, from schema.Object, 
 	if err := Validate(k, r); err != nil {
 		return invalid(k, r, err)
 	}
-	if err := w.ResolveReferences(old, r); err != nil {
+	if err := w.resolveReferences(old, r); err != nil {
 		return err
 	}
-	for _, f := range schema.Fields(r, schema.IsImmutable) {
-		if old != nil && !f.Equal(old, r) {
-			return invalid(k, r, fmt.Errorf("%s cannot be changed: create another %s", f.Path, schema.Noun(k.Name())))
-		}
+	if err := checkChange(k, old, r); err != nil {
+		return invalid(k, r, err)
 	}
-	if old == nil || !proto.Equal(schema.Spec(old), schema.Spec(r)) { // The plan may move a new secret out of the spec.
+	if err := k.plan(ctx, w, old, r); err != nil {
+		return err
+	}
+	for _, f := range schema.Fields(r, schema.IsCreateOnly) {
+		f.Clear(r)
+	}
+	if old == nil || *w.changed || !proto.Equal(schema.Spec(old), schema.Spec(r)) {
 		r.GetMeta().Generation++
 	}
-	return k.plan(ctx, w, old, r)
+	return nil
+}
+
+// checkChange applies the rules that the schema declares for updates.
+func checkChange(k Kind, old, r schema.Object) error {
+	if old == nil {
+		return nil
+	}
+	for _, f := range schema.Fields(r, schema.IsImmutable) {
+		if !f.Equal(old, r) {
+			return fmt.Errorf("%s cannot be changed: create another %s", f.Path, schema.Noun(k.Name()))
+		}
+	}
+	for _, f := range schema.Fields(r, schema.IsCreateOnly) {
+		if f.IsSet(r) {
+			return fmt.Errorf("%s applies only to a new %s", f.Path, schema.Noun(k.Name()))
+		}
+	}
+	return nil
 }
 
 // keepOmitted restores the values that a client could not read or did not choose, unless the mask names them.
@@ -158,7 +226,7 @@ func (w Write) checkNewName(k Kind, name string) error {
 	case other != nil:
 		return resource.AlreadyExists(k.Name(), name)
 	}
-	return resource.CheckName(k.Name(), name)
+	return k.checkName(name)
 }
 
 func (w Write) rename(k Kind, r schema.Object, name string) error {
@@ -210,7 +278,11 @@ func (w Write) put(ctx context.Context, old, r schema.Object) {
 		return // The revisions that other clients hold stay valid.
 	}
 	w.Env.SetChangedBy(ctx, w.State, r.GetMeta())
-	w.Txn.PutUnchecked(r, old)
+	if old.GetMeta().GetRevision() == 0 { // The default project has no record before its first change.
+		w.Txn.CreateUnchecked(r)
+	} else {
+		w.Txn.PutUnchecked(r, old)
+	}
 }
 
 func invalid(k Kind, r schema.Object, err error) error {

@@ -100,22 +100,13 @@ func (s Service) reconnect(ctx context.Context, old *argonv1.Store, req *argonv1
 // putKey adds the secret with a store's key to a transaction. If key is empty, the secret must exist,
 // and keeps its value.
 func (s Service) putKey(ctx context.Context, st *catalog.State, txn *catalog.Txn, name, key string) error {
-	old, exists := resource.ByName(&st.Secrets, name)
-	if !exists && key == "" {
+	switch old := catalog.Named(&st.Secrets, name); {
+	case key != "":
+		return resource.PutOwnSecret(ctx, s.Env.Secrets, st, txn, resource.OwnSecret(st, name), []byte(key), s.Env.Now())
+	case old == nil:
 		return resource.NotFound(catalog.KindSecret, name)
+	default:
+		txn.Touch(old)
+		return nil
 	}
-	next := cmp.Or(proto.CloneOf(old), &argonv1.Secret{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}})
-	if key != "" {
-		if err := s.Env.Secrets.Add(ctx, st.Cluster.GetSecretKeyId(), next, []byte(key), s.Env.Now()); err != nil {
-			return resource.Errorf(resource.ReasonUnavailable, "encrypt the store's key: %w", err)
-		}
-		next.Values = next.Values[len(next.Values)-1:]
-		txn.SealedBy(ctx, st.Cluster.GetSecretKeyId())
-	}
-	if exists {
-		txn.Put(next)
-	} else {
-		txn.Create(next)
-	}
-	return nil
 }

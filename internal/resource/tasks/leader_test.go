@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/auth/authz"
@@ -101,7 +102,7 @@ func TestBusyProjectEvictsItsOwnHistory(t *testing.T) {
 
 func TestReadable(t *testing.T) {
 	st := catalog.NewState()
-	st.Projects.Put("r", parse(t, &argonv1.Project{}, `meta{name:"red" created_revision:5}`))
+	st.Projects.Put("r", parse(t, &catalogv1.Project{}, `meta{name:"red" created_revision:5}`))
 	rights := authz.Rights{Projects: map[string]authz.Role{"": authz.Admin, "red": authz.Viewer}}
 	for task, want := range map[string]bool{
 		`in_project:false`: false,

@@ -13,6 +13,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -35,8 +36,8 @@ func newMetrics(t *testing.T) Service {
 	ctx, txn := t.Context(), store.Txn()
 	txn.Create(&argonv1.Server{Meta: meta("a", ""), Roles: record.AllRoles(), VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER})
 	txn.Create(&argonv1.Server{Meta: meta("b", ""), Roles: []argonv1.Role{record.RoleCompute}})
-	txn.Create(&argonv1.Project{Meta: meta("team", "")})
-	txn.Create(&argonv1.User{Meta: meta("ann", ""), Spec: &argonv1.UserSpec{Roles: []*argonv1.RoleBinding{{Project: "team", Role: authz.Viewer}}}})
+	txn.CreateUnchecked(&catalogv1.Project{Meta: meta("team", "")})
+	txn.CreateUnchecked(&catalogv1.User{Meta: meta("ann", ""), Spec: &argonv1.UserSpec{Roles: []*argonv1.RoleBinding{{Project: "team", Role: authz.Viewer}}}})
 	txn.Create(&argonv1.Credential{Meta: meta("T", ""), UserId: "ann"})
 	txn.Create(&argonv1.Machine{Meta: meta("web", ""), Assignment: &argonv1.Assignment{ServerId: "a"}, Status: running})
 	db := &argonv1.Machine{Meta: meta("db", "team"), Assignment: &argonv1.Assignment{ServerId: "b"}, Status: running}

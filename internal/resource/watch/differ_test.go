@@ -14,7 +14,6 @@ import (
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
 
@@ -52,7 +51,7 @@ func wantIDs(t *testing.T, res *response, want string) {
 
 func TestTenantSeesOnlyItsProject(t *testing.T) {
 	st := catalog.NewState()
-	st.Projects.Put("red", &argonv1.Project{Meta: &argonv1.Meta{Id: "red", Name: "red"}, Spec: &argonv1.ProjectSpec{NetworkIds: []string{"lan"}}})
+	st.Projects.Put("red", &catalogv1.Project{Meta: &argonv1.Meta{Id: "red", Name: "red"}, Spec: &argonv1.ProjectSpec{NetworkIds: []string{"lan"}}})
 	st.Networks.Put("lan", &catalogv1.Network{Meta: &argonv1.Meta{Id: "lan", Name: "lan"}})
 	putMachine(st, "red", "mine")
 	putMachine(st, "blue", "x")
@@ -64,7 +63,7 @@ func TestTenantSeesOnlyItsProject(t *testing.T) {
 	st.Networks.Put("x", &catalogv1.Network{Meta: other})
 	st.FloatingIPs.Put("x", &catalogv1.FloatingIP{Meta: other})
 	st.Firewall.Put("x", &catalogv1.FirewallRule{Meta: other})
-	st.Secrets.Put("x", &argonv1.Secret{Meta: other})
+	st.Secrets.Put("x", &catalogv1.Secret{Meta: other})
 	st.Tasks.Put("x", &argonv1.Task{Meta: other, InProject: true})
 	d, rights := newDiffer(new(slowClock).now), authz.Rights{Projects: map[string]authz.Role{"red": authz.Viewer}}
 	wantIDs(t, d.diff(newViewer(st, rights), catalog.Changes{All: true}), "lan mine red")
@@ -74,7 +73,7 @@ func TestTenantSeesOnlyItsProject(t *testing.T) {
 	wantIDs(t, d.diff(newViewer(st, rights), changed(catalog.KindMachine, "x")), "")
 
 	st = st.Clone()
-	st.Projects.Put("red", &argonv1.Project{Meta: &argonv1.Meta{Id: "red", Name: "red"}})
+	st.Projects.Put("red", &catalogv1.Project{Meta: &argonv1.Meta{Id: "red", Name: "red"}})
 	wantIDs(t, d.diff(newViewer(st, rights), changed(catalog.KindProject, "red")), "-lan red")
 	wantIDs(t, d.diff(newViewer(st, authz.Rights{}), catalog.Changes{}), "-mine -red")
 }
@@ -83,14 +82,14 @@ func TestDependentsPrecedeTotals(t *testing.T) {
 	st, clock, rights := catalog.NewState(), new(slowClock), authz.Rights{Cluster: authz.Admin}
 	putMachine(st, "", "web", "v")
 	putMachine(st, "", "db")
-	st.Secrets.Put("key", &argonv1.Secret{Meta: &argonv1.Meta{Id: "key", Name: "key", Project: record.InternalProject}})
+	st.Secrets.Put("key", &catalogv1.Secret{Meta: &argonv1.Meta{Id: "key", Name: "key", Project: record.InternalProject}})
 	d := newDiffer(clock.now)
 	wantIDs(t, d.diff(newViewer(st, rights), catalog.Changes{All: true}), "db default web")
 
 	st = st.Clone()
 	st.Volumes.Put("v", &argonv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "disk"}, SizeBytes: 1 << 30, DesiredReplicas: 1})
 	wantIDs(t, d.diff(newViewer(st, rights), changed(catalog.KindVolume, "v")), "v web")
-	clock.Time = clock.Add(resource.MaxScanInterval)
+	clock.Time = clock.Add(time.Minute)
 	wantIDs(t, d.diff(newViewer(st, rights), catalog.Changes{}), "default")
 }
 

@@ -120,9 +120,11 @@ func sourceOf[R record.Named](
 func projectSource(v *viewer) source {
 	views := sync.OnceValue(func() map[string]*object {
 		byID := map[string]*object{}
-		for _, p := range access.ProjectViews(v.st, v.rights) {
-			id := p.GetProject().GetMeta().GetId()
-			byID[id] = &object{Id: id, View: &argonv1.WatchedObject_Project{Project: p}}
+		for r := range v.st.From(catalog.KindProject, "") {
+			if p, ok := access.ProjectKind().Resource(v.st, v.rights, r).(*argonv1.Project); ok {
+				id := p.GetMeta().GetId()
+				byID[id] = &object{Id: id, View: &argonv1.WatchedObject_Project{Project: p}}
+			}
 		}
 		return byID
 	})
@@ -177,11 +179,12 @@ func ruleObject(v *viewer, r *catalogv1.FirewallRule) *object {
 	return &object{View: &argonv1.WatchedObject_FirewallRule{FirewallRule: view}}
 }
 
-func secretObject(v *viewer, r *argonv1.Secret) *object {
+func secretObject(v *viewer, r *catalogv1.Secret) *object {
 	if !v.reads(r) {
 		return nil
 	}
-	return &object{View: &argonv1.WatchedObject_Secret{Secret: secrets.SecretView(v.stateFor(r), r)}}
+	shown := secrets.Kind().Resource(v.stateFor(r), v.rights, r).(*argonv1.Secret)
+	return &object{View: &argonv1.WatchedObject_Secret{Secret: shown}}
 }
 
 func appObject(v *viewer, r *argonv1.App) *object {

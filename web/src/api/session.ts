@@ -17,7 +17,7 @@ export const identity = signal<WhoAmIResponse | undefined>(undefined);
 const permissionOf = (method: DescMethod & { requires?: Permission }) =>
   method.requires ?? getOption(method, permission);
 
-export const userName = () => identity.value?.user?.user?.meta?.name ?? "";
+export const userName = () => identity.value?.user?.meta?.name ?? "";
 export const hasRoles = () => Boolean(identity.value?.clusterRole || identity.value?.projects.length);
 /** Reports whether the user has a cluster role. Other users get no usage figures of servers. */
 export const seesCluster = () => Boolean(identity.value?.clusterRole);
@@ -42,7 +42,7 @@ export function requirement(method: DescMethod): string {
 export async function refreshIdentity(signal?: AbortSignal) {
   const me = await call(rpc.auth.whoAmI, {}, { signal });
   // Another user must not inherit the data and the form input on this page.
-  if (identity.value && me.user?.user?.meta?.name !== userName()) return location.reload();
+  if (identity.value && me.user?.meta?.name !== userName()) return location.reload();
   batch(() => {
     identity.value = me;
     sessionEnded.value = false;
@@ -98,3 +98,5 @@ export async function startSession() {
   else if (pathname === callbackPath) await finishOidcLogin(searchParams);
   else if (sessionToken()) await refreshIdentity();
 }
+
+export const isClusterAdmin = () => identity.value?.clusterRole === AccessRole.ADMIN;

@@ -2,7 +2,7 @@ import { batch, computed, signal } from "@preact/signals";
 import { backOff, errorText, pinned, stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { hasRoles, refreshIdentity } from "@/api/session";
-import { type ProjectView } from "@/gen/argon/v1/access_service_pb";
+import { type Project } from "@/gen/argon/v1/access_pb";
 import { type AppView } from "@/gen/argon/v1/app_service_pb";
 import { type CheckpointView } from "@/gen/argon/v1/checkpoint_service_pb";
 import { type StatusResponse } from "@/gen/argon/v1/cluster_service_pb";
@@ -13,7 +13,7 @@ import { type Image } from "@/gen/argon/v1/image_pb";
 import { type MachineView } from "@/gen/argon/v1/machine_service_pb";
 import { type Meta } from "@/gen/argon/v1/meta_pb";
 import { type Network } from "@/gen/argon/v1/network_pb";
-import { type SecretView } from "@/gen/argon/v1/secret_service_pb";
+import { type Secret } from "@/gen/argon/v1/secret_pb";
 import { type ServerView } from "@/gen/argon/v1/server_service_pb";
 import { type ShareView } from "@/gen/argon/v1/share_service_pb";
 import { type StoreView } from "@/gen/argon/v1/store_service_pb";
@@ -115,10 +115,10 @@ export const live = {
   network: new Collection("network", (v: Network) => v),
   floatingIp: new Collection("floating-ip", (v: FloatingIP) => v),
   firewallRule: new Collection("firewall-rule", (v: FirewallRule) => v),
-  secret: new Collection("secret", (v: SecretView) => v.secret),
+  secret: new Collection("secret", (v: Secret) => v),
   server: new Collection("server", (v: ServerView) => v.server),
   store: new Collection("store", (v: StoreView) => v.store),
-  project: new Collection("project", (v: ProjectView) => v.project),
+  project: new Collection("project", (v: Project) => v),
   task: new Collection("task", (v: Task) => v),
 };
 

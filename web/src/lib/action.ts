@@ -156,7 +156,7 @@ export const networkField: Field = {
   flag: "network",
   placeholder: "Project default",
   options: (project) => [
-    ...new Set([...names(live.network.in(project)), ...(live.project.find(project)?.view.networks ?? [])]),
+    ...new Set([...names(live.network.in(project)), ...(live.project.find(project)?.record.spec?.networkIds ?? [])]),
   ],
 };
 

@@ -1,5 +1,6 @@
 import { getOption, type MessageInitShape } from "@bufbuild/protobuf";
 import { type ComponentChildren } from "preact";
+import { useMemo } from "preact/hooks";
 import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { type Meta } from "@/gen/argon/v1/meta_pb";
@@ -21,17 +22,28 @@ interface Form<K extends Case> {
   noun?: string;
   /** Returns the form's fields, named by their paths in the spec if they can be edited. */
   fields(spec?: Kinds[K]["spec"]): Record<string, Field>;
+  /** Returns the CLI's verb and arguments for a creation, if they are not "create NAME". */
+  createWords?(values: Values): string[];
   /** Returns the flags of the create command that do not follow from a single field. */
   createFlags?(values: Values): string[];
   spec(values: Values): Inits[K]["spec"];
 }
 
+const kindOf = (field: Case) => getOption(ResourceSchema.field[field].message!, kindOption);
+
+/** Lists the resources of one kind. */
+export function useResources<K extends Case>(field: K, options: { refreshMs?: number; project?: string }) {
+  const { name: kind, read } = kindOf(field);
+  const list = useMemo(() => ({ ...rpc.resource.listResources, requires: read }), [field]);
+  const { data, error } = useQuery(list, { kind }, options);
+  return { rows: data?.resources.map((r) => r.kind.value as Kinds[K]), error };
+}
+
 /** Binds the standard methods to one kind, and returns its list and its actions. */
 export function resourceKind<K extends Case>(field: K, form: Form<K>) {
-  const { name: kind, read, write } = getOption(ResourceSchema.field[field].message!, kindOption);
+  const { name: kind, read, write } = kindOf(field);
   const reading = <M>(method: M) => ({ ...method, requires: read });
   const writing = <M>(method: M) => ({ ...method, requires: write });
-  const list = reading(rpc.resource.listResources);
   const wrap = (meta: { name: string; revision?: bigint }, spec: Inits[K]["spec"]) =>
     ({ kind: { case: field, value: { meta, spec } } }) as ResourceInit;
   const subject = (meta: Meta) => ({
@@ -56,10 +68,7 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
       }),
     });
   return {
-    useList(refreshMs?: number) {
-      const { data, error } = useQuery(list, { kind }, { refreshMs });
-      return { rows: data?.resources.map((r) => r.kind.value as Kinds[K]), error };
-    },
+    useList: (refreshMs?: number) => useResources(field, { refreshMs }),
     show: ({ meta }: Kinds[K], label: string, render: (current: Kinds[K]) => ComponentChildren) =>
       meta &&
       action(reading(rpc.resource.getResource), {
@@ -71,7 +80,11 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
     create: (label: string) =>
       action(writing(rpc.resource.createResource), {
         label,
-        command: (v) => [...form.command.split(" "), "create", v.name || "NAME", ...(form.createFlags?.(v) ?? [])],
+        command: (v) => [
+          ...form.command.split(" "),
+          ...(form.createWords?.(v) ?? ["create", v.name || "NAME"]),
+          ...(form.createFlags?.(v) ?? []),
+        ],
         fields: { name: nameField, ...form.fields() },
         request: (v) => ({ resource: wrap({ name: v.name }, form.spec(v)) }),
       }),

@@ -44,8 +44,8 @@ type BackupDefinition struct {
 	ShareIds map[string]string `protobuf:"bytes,22,rep,name=share_ids,json=shareIds,proto3" json:"share_ids,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Of the remaining fields, a workload's backup has only firewall_rules and machines.
 	Settings      *v1.Settings    `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
-	Projects      []*v1.Project   `protobuf:"bytes,10,rep,name=projects,proto3" json:"projects,omitempty"`
-	Users         []*v1.User      `protobuf:"bytes,11,rep,name=users,proto3" json:"users,omitempty"`
+	Projects      []*Project      `protobuf:"bytes,10,rep,name=projects,proto3" json:"projects,omitempty"`
+	Users         []*User         `protobuf:"bytes,11,rep,name=users,proto3" json:"users,omitempty"`
 	Groups        []*Group        `protobuf:"bytes,12,rep,name=groups,proto3" json:"groups,omitempty"`
 	Notifiers     []*Notifier     `protobuf:"bytes,13,rep,name=notifiers,proto3" json:"notifiers,omitempty"`
 	DevicePools   []*DevicePool   `protobuf:"bytes,14,rep,name=device_pools,json=devicePools,proto3" json:"device_pools,omitempty"`
@@ -169,14 +169,14 @@ func (x *BackupDefinition) GetSettings() *v1.Settings {
 	return nil
 }
 
-func (x *BackupDefinition) GetProjects() []*v1.Project {
+func (x *BackupDefinition) GetProjects() []*Project {
 	if x != nil {
 		return x.Projects
 	}
 	return nil
 }
 
-func (x *BackupDefinition) GetUsers() []*v1.User {
+func (x *BackupDefinition) GetUsers() []*User {
 	if x != nil {
 		return x.Users
 	}
@@ -311,7 +311,7 @@ var File_argon_catalog_v1_backup_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1eargon/catalog/v1/records.proto\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\xab\v\n" +
+	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1eargon/catalog/v1/records.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\xbb\v\n" +
 	"\x10BackupDefinition\x12+\n" +
 	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x124\n" +
 	"\n" +
@@ -325,10 +325,10 @@ const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\bnetworks\x18\b \x03(\v2\x19.argon.catalog.v1.NetworkR\bnetworks\x12h\n" +
 	"\x12instance_addresses\x18\x15 \x03(\v29.argon.catalog.v1.BackupDefinition.InstanceAddressesEntryR\x11instanceAddresses\x12M\n" +
 	"\tshare_ids\x18\x16 \x03(\v20.argon.catalog.v1.BackupDefinition.ShareIdsEntryR\bshareIds\x12.\n" +
-	"\bsettings\x18\t \x01(\v2\x12.argon.v1.SettingsR\bsettings\x12-\n" +
+	"\bsettings\x18\t \x01(\v2\x12.argon.v1.SettingsR\bsettings\x125\n" +
 	"\bprojects\x18\n" +
-	" \x03(\v2\x11.argon.v1.ProjectR\bprojects\x12$\n" +
-	"\x05users\x18\v \x03(\v2\x0e.argon.v1.UserR\x05users\x12/\n" +
+	" \x03(\v2\x19.argon.catalog.v1.ProjectR\bprojects\x12,\n" +
+	"\x05users\x18\v \x03(\v2\x16.argon.catalog.v1.UserR\x05users\x12/\n" +
 	"\x06groups\x18\f \x03(\v2\x17.argon.catalog.v1.GroupR\x06groups\x128\n" +
 	"\tnotifiers\x18\r \x03(\v2\x1a.argon.catalog.v1.NotifierR\tnotifiers\x12?\n" +
 	"\fdevice_pools\x18\x0e \x03(\v2\x1c.argon.catalog.v1.DevicePoolR\vdevicePools\x12E\n" +
@@ -380,8 +380,8 @@ var file_argon_catalog_v1_backup_proto_goTypes = []any{
 	(*v1.Image)(nil),         // 10: argon.v1.Image
 	(*Network)(nil),          // 11: argon.catalog.v1.Network
 	(*v1.Settings)(nil),      // 12: argon.v1.Settings
-	(*v1.Project)(nil),       // 13: argon.v1.Project
-	(*v1.User)(nil),          // 14: argon.v1.User
+	(*Project)(nil),          // 13: argon.catalog.v1.Project
+	(*User)(nil),             // 14: argon.catalog.v1.User
 	(*Group)(nil),            // 15: argon.catalog.v1.Group
 	(*Notifier)(nil),         // 16: argon.catalog.v1.Notifier
 	(*DevicePool)(nil),       // 17: argon.catalog.v1.DevicePool
@@ -404,8 +404,8 @@ var file_argon_catalog_v1_backup_proto_depIdxs = []int32{
 	2,  // 8: argon.catalog.v1.BackupDefinition.instance_addresses:type_name -> argon.catalog.v1.BackupDefinition.InstanceAddressesEntry
 	3,  // 9: argon.catalog.v1.BackupDefinition.share_ids:type_name -> argon.catalog.v1.BackupDefinition.ShareIdsEntry
 	12, // 10: argon.catalog.v1.BackupDefinition.settings:type_name -> argon.v1.Settings
-	13, // 11: argon.catalog.v1.BackupDefinition.projects:type_name -> argon.v1.Project
-	14, // 12: argon.catalog.v1.BackupDefinition.users:type_name -> argon.v1.User
+	13, // 11: argon.catalog.v1.BackupDefinition.projects:type_name -> argon.catalog.v1.Project
+	14, // 12: argon.catalog.v1.BackupDefinition.users:type_name -> argon.catalog.v1.User
 	15, // 13: argon.catalog.v1.BackupDefinition.groups:type_name -> argon.catalog.v1.Group
 	16, // 14: argon.catalog.v1.BackupDefinition.notifiers:type_name -> argon.catalog.v1.Notifier
 	17, // 15: argon.catalog.v1.BackupDefinition.device_pools:type_name -> argon.catalog.v1.DevicePool

@@ -511,11 +511,327 @@ func (x *Notifier) GetProblem() string {
 	return ""
 }
 
+type Project struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec  *v1.ProjectSpec        `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	// The backup job whose drill has created the project. The project is removed with all its contents.
+	DrillJobId    string `protobuf:"bytes,3,opt,name=drill_job_id,json=drillJobId,proto3" json:"drill_job_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Project) Reset() {
+	*x = Project{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Project) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Project) ProtoMessage() {}
+
+func (x *Project) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Project.ProtoReflect.Descriptor instead.
+func (*Project) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Project) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *Project) GetSpec() *v1.ProjectSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *Project) GetDrillJobId() string {
+	if x != nil {
+		return x.DrillJobId
+	}
+	return ""
+}
+
+type User struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec  *v1.UserSpec           `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	// An argon2id hash in PHC string format.
+	PasswordHash string `protobuf:"bytes,3,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
+	TotpEnabled  bool   `protobuf:"varint,4,opt,name=totp_enabled,json=totpEnabled,proto3" json:"totp_enabled,omitempty"`
+	// The time step of the last accepted TOTP code, which prevents its reuse (RFC 6238, section 5.2).
+	TotpStep int64 `protobuf:"varint,5,opt,name=totp_step,json=totpStep,proto3" json:"totp_step,omitempty"`
+	// Set for a user who logs in through the identity provider.
+	Oidc          *v1.OidcIdentity `protobuf:"bytes,6,opt,name=oidc,proto3" json:"oidc,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *User) Reset() {
+	*x = User{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *User) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*User) ProtoMessage() {}
+
+func (x *User) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use User.ProtoReflect.Descriptor instead.
+func (*User) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *User) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *User) GetSpec() *v1.UserSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *User) GetPasswordHash() string {
+	if x != nil {
+		return x.PasswordHash
+	}
+	return ""
+}
+
+func (x *User) GetTotpEnabled() bool {
+	if x != nil {
+		return x.TotpEnabled
+	}
+	return false
+}
+
+func (x *User) GetTotpStep() int64 {
+	if x != nil {
+		return x.TotpStep
+	}
+	return 0
+}
+
+func (x *User) GetOidc() *v1.OidcIdentity {
+	if x != nil {
+		return x.Oidc
+	}
+	return nil
+}
+
+// An internal secret holds the credentials and the recovery key of a BackupTarget.
+type BackupTarget struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec  *v1.BackupTargetSpec   `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	// Identifies the recovery key without revealing it.
+	KeyFingerprint string `protobuf:"bytes,3,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"`
+	// When the schedules last fired.
+	VerifyScheduled *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=verify_scheduled,json=verifyScheduled,proto3" json:"verify_scheduled,omitempty"`
+	PruneScheduled  *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=prune_scheduled,json=pruneScheduled,proto3" json:"prune_scheduled,omitempty"`
+	// The backups in which verification has found damage.
+	DamagedBackupIds []string `protobuf:"bytes,6,rep,name=damaged_backup_ids,json=damagedBackupIds,proto3" json:"damaged_backup_ids,omitempty"`
+	// The size of all chunks after the last prune.
+	StoredBytes   uint64 `protobuf:"varint,7,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupTarget) Reset() {
+	*x = BackupTarget{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupTarget) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupTarget) ProtoMessage() {}
+
+func (x *BackupTarget) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupTarget.ProtoReflect.Descriptor instead.
+func (*BackupTarget) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *BackupTarget) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *BackupTarget) GetSpec() *v1.BackupTargetSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *BackupTarget) GetKeyFingerprint() string {
+	if x != nil {
+		return x.KeyFingerprint
+	}
+	return ""
+}
+
+func (x *BackupTarget) GetVerifyScheduled() *timestamppb.Timestamp {
+	if x != nil {
+		return x.VerifyScheduled
+	}
+	return nil
+}
+
+func (x *BackupTarget) GetPruneScheduled() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PruneScheduled
+	}
+	return nil
+}
+
+func (x *BackupTarget) GetDamagedBackupIds() []string {
+	if x != nil {
+		return x.DamagedBackupIds
+	}
+	return nil
+}
+
+func (x *BackupTarget) GetStoredBytes() uint64 {
+	if x != nil {
+		return x.StoredBytes
+	}
+	return 0
+}
+
+type Secret struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	// The last value is the current one. Earlier values are kept while instances use them.
+	Values []*v1.SecretValue `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"`
+	// Set if the secret holds the password for a container registry. See ImageService.SetRegistry.
+	Registry *v1.Registry `protobuf:"bytes,3,opt,name=registry,proto3" json:"registry,omitempty"`
+	// Always unset in the catalog, because the value is encrypted.
+	Spec          *v1.SecretSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Secret) Reset() {
+	*x = Secret{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Secret) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Secret) ProtoMessage() {}
+
+func (x *Secret) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Secret.ProtoReflect.Descriptor instead.
+func (*Secret) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Secret) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *Secret) GetValues() []*v1.SecretValue {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+func (x *Secret) GetRegistry() *v1.Registry {
+	if x != nil {
+		return x.Registry
+	}
+	return nil
+}
+
+func (x *Secret) GetSpec() *v1.SecretSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
 var File_argon_catalog_v1_records_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_records_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/catalog/v1/records.proto\x12\x10argon.catalog.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"^\n" +
+	"\x1eargon/catalog/v1/records.proto\x12\x10argon.catalog.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x15argon/v1/secret.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"^\n" +
 	"\n" +
 	"DevicePool\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12,\n" +
@@ -549,7 +865,32 @@ const file_argon_catalog_v1_records_proto_rawDesc = "" +
 	"\x04spec\x18\x02 \x01(\v2\x16.argon.v1.NotifierSpecR\x04spec\x129\n" +
 	"\x0eopen_incidents\x18\x03 \x03(\v2\x12.argon.v1.IncidentR\ropenIncidents\x127\n" +
 	"\tlast_sent\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\blastSent\x12\x18\n" +
-	"\aproblem\x18\x05 \x01(\tR\aproblemB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
+	"\aproblem\x18\x05 \x01(\tR\aproblem\"z\n" +
+	"\aProject\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
+	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProjectSpecR\x04spec\x12 \n" +
+	"\fdrill_job_id\x18\x03 \x01(\tR\n" +
+	"drillJobId\"\xe8\x01\n" +
+	"\x04User\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12&\n" +
+	"\x04spec\x18\x02 \x01(\v2\x12.argon.v1.UserSpecR\x04spec\x12(\n" +
+	"\rpassword_hash\x18\x03 \x01(\tB\x03\x80\x01\x01R\fpasswordHash\x12!\n" +
+	"\ftotp_enabled\x18\x04 \x01(\bR\vtotpEnabled\x12\x1b\n" +
+	"\ttotp_step\x18\x05 \x01(\x03R\btotpStep\x12*\n" +
+	"\x04oidc\x18\x06 \x01(\v2\x16.argon.v1.OidcIdentityR\x04oidc\"\xe8\x02\n" +
+	"\fBackupTarget\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
+	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupTargetSpecR\x04spec\x12'\n" +
+	"\x0fkey_fingerprint\x18\x03 \x01(\tR\x0ekeyFingerprint\x12E\n" +
+	"\x10verify_scheduled\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x0fverifyScheduled\x12C\n" +
+	"\x0fprune_scheduled\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0epruneScheduled\x12,\n" +
+	"\x12damaged_backup_ids\x18\x06 \x03(\tR\x10damagedBackupIds\x12!\n" +
+	"\fstored_bytes\x18\a \x01(\x04R\vstoredBytes\"\xb5\x01\n" +
+	"\x06Secret\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12-\n" +
+	"\x06values\x18\x02 \x03(\v2\x15.argon.v1.SecretValueR\x06values\x12.\n" +
+	"\bregistry\x18\x03 \x01(\v2\x12.argon.v1.RegistryR\bregistry\x12(\n" +
+	"\x04spec\x18\x04 \x01(\v2\x14.argon.v1.SecretSpecR\x04specB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_argon_catalog_v1_records_proto_rawDescOnce sync.Once
@@ -563,7 +904,7 @@ func file_argon_catalog_v1_records_proto_rawDescGZIP() []byte {
 	return file_argon_catalog_v1_records_proto_rawDescData
 }
 
-var file_argon_catalog_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_argon_catalog_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_argon_catalog_v1_records_proto_goTypes = []any{
 	(*DevicePool)(nil),            // 0: argon.catalog.v1.DevicePool
 	(*BackupPolicy)(nil),          // 1: argon.catalog.v1.BackupPolicy
@@ -573,41 +914,65 @@ var file_argon_catalog_v1_records_proto_goTypes = []any{
 	(*FloatingIP)(nil),            // 5: argon.catalog.v1.FloatingIP
 	(*FloatingIPRelease)(nil),     // 6: argon.catalog.v1.FloatingIPRelease
 	(*Notifier)(nil),              // 7: argon.catalog.v1.Notifier
-	(*v1.Meta)(nil),               // 8: argon.v1.Meta
-	(*v1.DevicePoolSpec)(nil),     // 9: argon.v1.DevicePoolSpec
-	(*v1.BackupPolicySpec)(nil),   // 10: argon.v1.BackupPolicySpec
-	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
-	(*v1.GroupSpec)(nil),          // 12: argon.v1.GroupSpec
-	(*v1.NetworkSpec)(nil),        // 13: argon.v1.NetworkSpec
-	(*v1.FirewallRuleSpec)(nil),   // 14: argon.v1.FirewallRuleSpec
-	(*v1.FloatingIPSpec)(nil),     // 15: argon.v1.FloatingIPSpec
-	(*v1.NotifierSpec)(nil),       // 16: argon.v1.NotifierSpec
-	(*v1.Incident)(nil),           // 17: argon.v1.Incident
+	(*Project)(nil),               // 8: argon.catalog.v1.Project
+	(*User)(nil),                  // 9: argon.catalog.v1.User
+	(*BackupTarget)(nil),          // 10: argon.catalog.v1.BackupTarget
+	(*Secret)(nil),                // 11: argon.catalog.v1.Secret
+	(*v1.Meta)(nil),               // 12: argon.v1.Meta
+	(*v1.DevicePoolSpec)(nil),     // 13: argon.v1.DevicePoolSpec
+	(*v1.BackupPolicySpec)(nil),   // 14: argon.v1.BackupPolicySpec
+	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*v1.GroupSpec)(nil),          // 16: argon.v1.GroupSpec
+	(*v1.NetworkSpec)(nil),        // 17: argon.v1.NetworkSpec
+	(*v1.FirewallRuleSpec)(nil),   // 18: argon.v1.FirewallRuleSpec
+	(*v1.FloatingIPSpec)(nil),     // 19: argon.v1.FloatingIPSpec
+	(*v1.NotifierSpec)(nil),       // 20: argon.v1.NotifierSpec
+	(*v1.Incident)(nil),           // 21: argon.v1.Incident
+	(*v1.ProjectSpec)(nil),        // 22: argon.v1.ProjectSpec
+	(*v1.UserSpec)(nil),           // 23: argon.v1.UserSpec
+	(*v1.OidcIdentity)(nil),       // 24: argon.v1.OidcIdentity
+	(*v1.BackupTargetSpec)(nil),   // 25: argon.v1.BackupTargetSpec
+	(*v1.SecretValue)(nil),        // 26: argon.v1.SecretValue
+	(*v1.Registry)(nil),           // 27: argon.v1.Registry
+	(*v1.SecretSpec)(nil),         // 28: argon.v1.SecretSpec
 }
 var file_argon_catalog_v1_records_proto_depIdxs = []int32{
-	8,  // 0: argon.catalog.v1.DevicePool.meta:type_name -> argon.v1.Meta
-	9,  // 1: argon.catalog.v1.DevicePool.spec:type_name -> argon.v1.DevicePoolSpec
-	8,  // 2: argon.catalog.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
-	10, // 3: argon.catalog.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
-	11, // 4: argon.catalog.v1.BackupPolicy.scheduled:type_name -> google.protobuf.Timestamp
-	8,  // 5: argon.catalog.v1.Group.meta:type_name -> argon.v1.Meta
-	12, // 6: argon.catalog.v1.Group.spec:type_name -> argon.v1.GroupSpec
-	8,  // 7: argon.catalog.v1.Network.meta:type_name -> argon.v1.Meta
-	13, // 8: argon.catalog.v1.Network.spec:type_name -> argon.v1.NetworkSpec
-	8,  // 9: argon.catalog.v1.FirewallRule.meta:type_name -> argon.v1.Meta
-	14, // 10: argon.catalog.v1.FirewallRule.spec:type_name -> argon.v1.FirewallRuleSpec
-	8,  // 11: argon.catalog.v1.FloatingIP.meta:type_name -> argon.v1.Meta
-	15, // 12: argon.catalog.v1.FloatingIP.spec:type_name -> argon.v1.FloatingIPSpec
+	12, // 0: argon.catalog.v1.DevicePool.meta:type_name -> argon.v1.Meta
+	13, // 1: argon.catalog.v1.DevicePool.spec:type_name -> argon.v1.DevicePoolSpec
+	12, // 2: argon.catalog.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
+	14, // 3: argon.catalog.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
+	15, // 4: argon.catalog.v1.BackupPolicy.scheduled:type_name -> google.protobuf.Timestamp
+	12, // 5: argon.catalog.v1.Group.meta:type_name -> argon.v1.Meta
+	16, // 6: argon.catalog.v1.Group.spec:type_name -> argon.v1.GroupSpec
+	12, // 7: argon.catalog.v1.Network.meta:type_name -> argon.v1.Meta
+	17, // 8: argon.catalog.v1.Network.spec:type_name -> argon.v1.NetworkSpec
+	12, // 9: argon.catalog.v1.FirewallRule.meta:type_name -> argon.v1.Meta
+	18, // 10: argon.catalog.v1.FirewallRule.spec:type_name -> argon.v1.FirewallRuleSpec
+	12, // 11: argon.catalog.v1.FloatingIP.meta:type_name -> argon.v1.Meta
+	19, // 12: argon.catalog.v1.FloatingIP.spec:type_name -> argon.v1.FloatingIPSpec
 	6,  // 13: argon.catalog.v1.FloatingIP.pending_releases:type_name -> argon.catalog.v1.FloatingIPRelease
-	8,  // 14: argon.catalog.v1.Notifier.meta:type_name -> argon.v1.Meta
-	16, // 15: argon.catalog.v1.Notifier.spec:type_name -> argon.v1.NotifierSpec
-	17, // 16: argon.catalog.v1.Notifier.open_incidents:type_name -> argon.v1.Incident
-	11, // 17: argon.catalog.v1.Notifier.last_sent:type_name -> google.protobuf.Timestamp
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	12, // 14: argon.catalog.v1.Notifier.meta:type_name -> argon.v1.Meta
+	20, // 15: argon.catalog.v1.Notifier.spec:type_name -> argon.v1.NotifierSpec
+	21, // 16: argon.catalog.v1.Notifier.open_incidents:type_name -> argon.v1.Incident
+	15, // 17: argon.catalog.v1.Notifier.last_sent:type_name -> google.protobuf.Timestamp
+	12, // 18: argon.catalog.v1.Project.meta:type_name -> argon.v1.Meta
+	22, // 19: argon.catalog.v1.Project.spec:type_name -> argon.v1.ProjectSpec
+	12, // 20: argon.catalog.v1.User.meta:type_name -> argon.v1.Meta
+	23, // 21: argon.catalog.v1.User.spec:type_name -> argon.v1.UserSpec
+	24, // 22: argon.catalog.v1.User.oidc:type_name -> argon.v1.OidcIdentity
+	12, // 23: argon.catalog.v1.BackupTarget.meta:type_name -> argon.v1.Meta
+	25, // 24: argon.catalog.v1.BackupTarget.spec:type_name -> argon.v1.BackupTargetSpec
+	15, // 25: argon.catalog.v1.BackupTarget.verify_scheduled:type_name -> google.protobuf.Timestamp
+	15, // 26: argon.catalog.v1.BackupTarget.prune_scheduled:type_name -> google.protobuf.Timestamp
+	12, // 27: argon.catalog.v1.Secret.meta:type_name -> argon.v1.Meta
+	26, // 28: argon.catalog.v1.Secret.values:type_name -> argon.v1.SecretValue
+	27, // 29: argon.catalog.v1.Secret.registry:type_name -> argon.v1.Registry
+	28, // 30: argon.catalog.v1.Secret.spec:type_name -> argon.v1.SecretSpec
+	31, // [31:31] is the sub-list for method output_type
+	31, // [31:31] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_argon_catalog_v1_records_proto_init() }
@@ -621,7 +986,7 @@ func file_argon_catalog_v1_records_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_catalog_v1_records_proto_rawDesc), len(file_argon_catalog_v1_records_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -38,21 +38,6 @@ const (
 	// BackupServiceGenerateBackupKeyProcedure is the fully-qualified name of the BackupService's
 	// GenerateBackupKey RPC.
 	BackupServiceGenerateBackupKeyProcedure = "/argon.v1.BackupService/GenerateBackupKey"
-	// BackupServiceCreateBackupTargetProcedure is the fully-qualified name of the BackupService's
-	// CreateBackupTarget RPC.
-	BackupServiceCreateBackupTargetProcedure = "/argon.v1.BackupService/CreateBackupTarget"
-	// BackupServiceListBackupTargetsProcedure is the fully-qualified name of the BackupService's
-	// ListBackupTargets RPC.
-	BackupServiceListBackupTargetsProcedure = "/argon.v1.BackupService/ListBackupTargets"
-	// BackupServiceGetBackupTargetProcedure is the fully-qualified name of the BackupService's
-	// GetBackupTarget RPC.
-	BackupServiceGetBackupTargetProcedure = "/argon.v1.BackupService/GetBackupTarget"
-	// BackupServiceSetBackupTargetProcedure is the fully-qualified name of the BackupService's
-	// SetBackupTarget RPC.
-	BackupServiceSetBackupTargetProcedure = "/argon.v1.BackupService/SetBackupTarget"
-	// BackupServiceRemoveBackupTargetProcedure is the fully-qualified name of the BackupService's
-	// RemoveBackupTarget RPC.
-	BackupServiceRemoveBackupTargetProcedure = "/argon.v1.BackupService/RemoveBackupTarget"
 	// BackupServiceRunBackupPolicyProcedure is the fully-qualified name of the BackupService's
 	// RunBackupPolicy RPC.
 	BackupServiceRunBackupPolicyProcedure = "/argon.v1.BackupService/RunBackupPolicy"
@@ -118,15 +103,6 @@ const (
 type BackupServiceClient interface {
 	// Returns a new recovery key. The cluster does not store it until a target uses it.
 	GenerateBackupKey(context.Context, *v1.GenerateBackupKeyRequest) (*v1.GenerateBackupKeyResponse, error)
-	// Adds a target. It opens the repository, or creates one if the location has none.
-	CreateBackupTarget(context.Context, *v1.CreateBackupTargetRequest) (*v1.CreateBackupTargetResponse, error)
-	// Lists the targets that the caller may use. Only a cluster admin sees their locations.
-	ListBackupTargets(context.Context, *v1.ListBackupTargetsRequest) (*v1.ListBackupTargetsResponse, error)
-	GetBackupTarget(context.Context, *v1.GetBackupTargetRequest) (*v1.GetBackupTargetResponse, error)
-	// Changes a target. A new location must hold a repository with the same key.
-	SetBackupTarget(context.Context, *v1.SetBackupTargetRequest) (*v1.SetBackupTargetResponse, error)
-	// Removes a target and the cluster's copy of its key. The repository is left unchanged.
-	RemoveBackupTarget(context.Context, *v1.RemoveBackupTargetRequest) (*v1.RemoveBackupTargetResponse, error)
 	// Starts a policy's backups now.
 	RunBackupPolicy(context.Context, *v1.RunBackupPolicyRequest) (*v1.RunBackupPolicyResponse, error)
 	// Lists the workloads and volumes that no active policy selects.
@@ -188,36 +164,6 @@ func NewBackupServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			httpClient,
 			baseURL+BackupServiceGenerateBackupKeyProcedure,
 			connect.WithSchema(backupServiceMethods.ByName("GenerateBackupKey")),
-			connect.WithClientOptions(opts...),
-		),
-		createBackupTarget: connect.NewClient[v1.CreateBackupTargetRequest, v1.CreateBackupTargetResponse](
-			httpClient,
-			baseURL+BackupServiceCreateBackupTargetProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("CreateBackupTarget")),
-			connect.WithClientOptions(opts...),
-		),
-		listBackupTargets: connect.NewClient[v1.ListBackupTargetsRequest, v1.ListBackupTargetsResponse](
-			httpClient,
-			baseURL+BackupServiceListBackupTargetsProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("ListBackupTargets")),
-			connect.WithClientOptions(opts...),
-		),
-		getBackupTarget: connect.NewClient[v1.GetBackupTargetRequest, v1.GetBackupTargetResponse](
-			httpClient,
-			baseURL+BackupServiceGetBackupTargetProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("GetBackupTarget")),
-			connect.WithClientOptions(opts...),
-		),
-		setBackupTarget: connect.NewClient[v1.SetBackupTargetRequest, v1.SetBackupTargetResponse](
-			httpClient,
-			baseURL+BackupServiceSetBackupTargetProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("SetBackupTarget")),
-			connect.WithClientOptions(opts...),
-		),
-		removeBackupTarget: connect.NewClient[v1.RemoveBackupTargetRequest, v1.RemoveBackupTargetResponse](
-			httpClient,
-			baseURL+BackupServiceRemoveBackupTargetProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("RemoveBackupTarget")),
 			connect.WithClientOptions(opts...),
 		),
 		runBackupPolicy: connect.NewClient[v1.RunBackupPolicyRequest, v1.RunBackupPolicyResponse](
@@ -346,11 +292,6 @@ func NewBackupServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 // backupServiceClient implements BackupServiceClient.
 type backupServiceClient struct {
 	generateBackupKey     *connect.Client[v1.GenerateBackupKeyRequest, v1.GenerateBackupKeyResponse]
-	createBackupTarget    *connect.Client[v1.CreateBackupTargetRequest, v1.CreateBackupTargetResponse]
-	listBackupTargets     *connect.Client[v1.ListBackupTargetsRequest, v1.ListBackupTargetsResponse]
-	getBackupTarget       *connect.Client[v1.GetBackupTargetRequest, v1.GetBackupTargetResponse]
-	setBackupTarget       *connect.Client[v1.SetBackupTargetRequest, v1.SetBackupTargetResponse]
-	removeBackupTarget    *connect.Client[v1.RemoveBackupTargetRequest, v1.RemoveBackupTargetResponse]
 	runBackupPolicy       *connect.Client[v1.RunBackupPolicyRequest, v1.RunBackupPolicyResponse]
 	listUncoveredSubjects *connect.Client[v1.ListUncoveredSubjectsRequest, v1.ListUncoveredSubjectsResponse]
 	createBackup          *connect.Client[v1.CreateBackupRequest, v1.CreateBackupResponse]
@@ -376,51 +317,6 @@ type backupServiceClient struct {
 // GenerateBackupKey calls argon.v1.BackupService.GenerateBackupKey.
 func (c *backupServiceClient) GenerateBackupKey(ctx context.Context, req *v1.GenerateBackupKeyRequest) (*v1.GenerateBackupKeyResponse, error) {
 	response, err := c.generateBackupKey.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// CreateBackupTarget calls argon.v1.BackupService.CreateBackupTarget.
-func (c *backupServiceClient) CreateBackupTarget(ctx context.Context, req *v1.CreateBackupTargetRequest) (*v1.CreateBackupTargetResponse, error) {
-	response, err := c.createBackupTarget.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListBackupTargets calls argon.v1.BackupService.ListBackupTargets.
-func (c *backupServiceClient) ListBackupTargets(ctx context.Context, req *v1.ListBackupTargetsRequest) (*v1.ListBackupTargetsResponse, error) {
-	response, err := c.listBackupTargets.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetBackupTarget calls argon.v1.BackupService.GetBackupTarget.
-func (c *backupServiceClient) GetBackupTarget(ctx context.Context, req *v1.GetBackupTargetRequest) (*v1.GetBackupTargetResponse, error) {
-	response, err := c.getBackupTarget.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetBackupTarget calls argon.v1.BackupService.SetBackupTarget.
-func (c *backupServiceClient) SetBackupTarget(ctx context.Context, req *v1.SetBackupTargetRequest) (*v1.SetBackupTargetResponse, error) {
-	response, err := c.setBackupTarget.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// RemoveBackupTarget calls argon.v1.BackupService.RemoveBackupTarget.
-func (c *backupServiceClient) RemoveBackupTarget(ctx context.Context, req *v1.RemoveBackupTargetRequest) (*v1.RemoveBackupTargetResponse, error) {
-	response, err := c.removeBackupTarget.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -603,15 +499,6 @@ func (c *backupServiceClient) ReadRestore(ctx context.Context, req *v1.ReadResto
 type BackupServiceHandler interface {
 	// Returns a new recovery key. The cluster does not store it until a target uses it.
 	GenerateBackupKey(context.Context, *v1.GenerateBackupKeyRequest) (*v1.GenerateBackupKeyResponse, error)
-	// Adds a target. It opens the repository, or creates one if the location has none.
-	CreateBackupTarget(context.Context, *v1.CreateBackupTargetRequest) (*v1.CreateBackupTargetResponse, error)
-	// Lists the targets that the caller may use. Only a cluster admin sees their locations.
-	ListBackupTargets(context.Context, *v1.ListBackupTargetsRequest) (*v1.ListBackupTargetsResponse, error)
-	GetBackupTarget(context.Context, *v1.GetBackupTargetRequest) (*v1.GetBackupTargetResponse, error)
-	// Changes a target. A new location must hold a repository with the same key.
-	SetBackupTarget(context.Context, *v1.SetBackupTargetRequest) (*v1.SetBackupTargetResponse, error)
-	// Removes a target and the cluster's copy of its key. The repository is left unchanged.
-	RemoveBackupTarget(context.Context, *v1.RemoveBackupTargetRequest) (*v1.RemoveBackupTargetResponse, error)
 	// Starts a policy's backups now.
 	RunBackupPolicy(context.Context, *v1.RunBackupPolicyRequest) (*v1.RunBackupPolicyResponse, error)
 	// Lists the workloads and volumes that no active policy selects.
@@ -669,36 +556,6 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 		BackupServiceGenerateBackupKeyProcedure,
 		svc.GenerateBackupKey,
 		connect.WithSchema(backupServiceMethods.ByName("GenerateBackupKey")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceCreateBackupTargetHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceCreateBackupTargetProcedure,
-		svc.CreateBackupTarget,
-		connect.WithSchema(backupServiceMethods.ByName("CreateBackupTarget")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceListBackupTargetsHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceListBackupTargetsProcedure,
-		svc.ListBackupTargets,
-		connect.WithSchema(backupServiceMethods.ByName("ListBackupTargets")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceGetBackupTargetHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceGetBackupTargetProcedure,
-		svc.GetBackupTarget,
-		connect.WithSchema(backupServiceMethods.ByName("GetBackupTarget")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceSetBackupTargetHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceSetBackupTargetProcedure,
-		svc.SetBackupTarget,
-		connect.WithSchema(backupServiceMethods.ByName("SetBackupTarget")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceRemoveBackupTargetHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceRemoveBackupTargetProcedure,
-		svc.RemoveBackupTarget,
-		connect.WithSchema(backupServiceMethods.ByName("RemoveBackupTarget")),
 		connect.WithHandlerOptions(opts...),
 	)
 	backupServiceRunBackupPolicyHandler := connect.NewUnaryHandlerSimple(
@@ -825,16 +682,6 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 		switch r.URL.Path {
 		case BackupServiceGenerateBackupKeyProcedure:
 			backupServiceGenerateBackupKeyHandler.ServeHTTP(w, r)
-		case BackupServiceCreateBackupTargetProcedure:
-			backupServiceCreateBackupTargetHandler.ServeHTTP(w, r)
-		case BackupServiceListBackupTargetsProcedure:
-			backupServiceListBackupTargetsHandler.ServeHTTP(w, r)
-		case BackupServiceGetBackupTargetProcedure:
-			backupServiceGetBackupTargetHandler.ServeHTTP(w, r)
-		case BackupServiceSetBackupTargetProcedure:
-			backupServiceSetBackupTargetHandler.ServeHTTP(w, r)
-		case BackupServiceRemoveBackupTargetProcedure:
-			backupServiceRemoveBackupTargetHandler.ServeHTTP(w, r)
 		case BackupServiceRunBackupPolicyProcedure:
 			backupServiceRunBackupPolicyHandler.ServeHTTP(w, r)
 		case BackupServiceListUncoveredSubjectsProcedure:
@@ -886,26 +733,6 @@ type UnimplementedBackupServiceHandler struct{}
 
 func (UnimplementedBackupServiceHandler) GenerateBackupKey(context.Context, *v1.GenerateBackupKeyRequest) (*v1.GenerateBackupKeyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.GenerateBackupKey is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) CreateBackupTarget(context.Context, *v1.CreateBackupTargetRequest) (*v1.CreateBackupTargetResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.CreateBackupTarget is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) ListBackupTargets(context.Context, *v1.ListBackupTargetsRequest) (*v1.ListBackupTargetsResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ListBackupTargets is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) GetBackupTarget(context.Context, *v1.GetBackupTargetRequest) (*v1.GetBackupTargetResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.GetBackupTarget is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) SetBackupTarget(context.Context, *v1.SetBackupTargetRequest) (*v1.SetBackupTargetResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.SetBackupTarget is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) RemoveBackupTarget(context.Context, *v1.RemoveBackupTargetRequest) (*v1.RemoveBackupTargetResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.RemoveBackupTarget is not implemented"))
 }
 
 func (UnimplementedBackupServiceHandler) RunBackupPolicy(context.Context, *v1.RunBackupPolicyRequest) (*v1.RunBackupPolicyResponse, error) {

@@ -35,14 +35,6 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// SecretServiceSetSecretProcedure is the fully-qualified name of the SecretService's SetSecret RPC.
-	SecretServiceSetSecretProcedure = "/argon.v1.SecretService/SetSecret"
-	// SecretServiceListSecretsProcedure is the fully-qualified name of the SecretService's ListSecrets
-	// RPC.
-	SecretServiceListSecretsProcedure = "/argon.v1.SecretService/ListSecrets"
-	// SecretServiceRemoveSecretProcedure is the fully-qualified name of the SecretService's
-	// RemoveSecret RPC.
-	SecretServiceRemoveSecretProcedure = "/argon.v1.SecretService/RemoveSecret"
 	// SecretServiceRotateSecretKeyProcedure is the fully-qualified name of the SecretService's
 	// RotateSecretKey RPC.
 	SecretServiceRotateSecretKeyProcedure = "/argon.v1.SecretService/RotateSecretKey"
@@ -56,11 +48,6 @@ const (
 
 // SecretServiceClient is a client for the argon.v1.SecretService service.
 type SecretServiceClient interface {
-	// Creates a secret or sets a new value. App instances that use it are replaced one at a time.
-	SetSecret(context.Context, *v1.SetSecretRequest) (*v1.SetSecretResponse, error)
-	ListSecrets(context.Context, *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error)
-	// Removes a secret. It fails while an app uses the secret.
-	RemoveSecret(context.Context, *v1.RemoveSecretRequest) (*v1.RemoveSecretResponse, error)
 	// Starts a rotation of the secret encryption key and streams its progress. If a rotation is
 	// already in progress, it streams the progress of that one. The rotation continues if the caller
 	// disconnects. It ends when all secrets are re-encrypted and the servers have deleted the old
@@ -85,24 +72,6 @@ func NewSecretServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 	baseURL = strings.TrimRight(baseURL, "/")
 	secretServiceMethods := v1.File_argon_v1_secret_service_proto.Services().ByName("SecretService").Methods()
 	return &secretServiceClient{
-		setSecret: connect.NewClient[v1.SetSecretRequest, v1.SetSecretResponse](
-			httpClient,
-			baseURL+SecretServiceSetSecretProcedure,
-			connect.WithSchema(secretServiceMethods.ByName("SetSecret")),
-			connect.WithClientOptions(opts...),
-		),
-		listSecrets: connect.NewClient[v1.ListSecretsRequest, v1.ListSecretsResponse](
-			httpClient,
-			baseURL+SecretServiceListSecretsProcedure,
-			connect.WithSchema(secretServiceMethods.ByName("ListSecrets")),
-			connect.WithClientOptions(opts...),
-		),
-		removeSecret: connect.NewClient[v1.RemoveSecretRequest, v1.RemoveSecretResponse](
-			httpClient,
-			baseURL+SecretServiceRemoveSecretProcedure,
-			connect.WithSchema(secretServiceMethods.ByName("RemoveSecret")),
-			connect.WithClientOptions(opts...),
-		),
 		rotateSecretKey: connect.NewClient[v1.RotateSecretKeyRequest, v1.RotateSecretKeyResponse](
 			httpClient,
 			baseURL+SecretServiceRotateSecretKeyProcedure,
@@ -126,39 +95,9 @@ func NewSecretServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 
 // secretServiceClient implements SecretServiceClient.
 type secretServiceClient struct {
-	setSecret        *connect.Client[v1.SetSecretRequest, v1.SetSecretResponse]
-	listSecrets      *connect.Client[v1.ListSecretsRequest, v1.ListSecretsResponse]
-	removeSecret     *connect.Client[v1.RemoveSecretRequest, v1.RemoveSecretResponse]
 	rotateSecretKey  *connect.Client[v1.RotateSecretKeyRequest, v1.RotateSecretKeyResponse]
 	fetchSecretKey   *connect.Client[v1.FetchSecretKeyRequest, v1.FetchSecretKeyResponse]
 	fetchSecretValue *connect.Client[v1.FetchSecretValueRequest, v1.FetchSecretValueResponse]
-}
-
-// SetSecret calls argon.v1.SecretService.SetSecret.
-func (c *secretServiceClient) SetSecret(ctx context.Context, req *v1.SetSecretRequest) (*v1.SetSecretResponse, error) {
-	response, err := c.setSecret.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListSecrets calls argon.v1.SecretService.ListSecrets.
-func (c *secretServiceClient) ListSecrets(ctx context.Context, req *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error) {
-	response, err := c.listSecrets.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// RemoveSecret calls argon.v1.SecretService.RemoveSecret.
-func (c *secretServiceClient) RemoveSecret(ctx context.Context, req *v1.RemoveSecretRequest) (*v1.RemoveSecretResponse, error) {
-	response, err := c.removeSecret.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
 }
 
 // RotateSecretKey calls argon.v1.SecretService.RotateSecretKey.
@@ -186,11 +125,6 @@ func (c *secretServiceClient) FetchSecretValue(ctx context.Context, req *v1.Fetc
 
 // SecretServiceHandler is an implementation of the argon.v1.SecretService service.
 type SecretServiceHandler interface {
-	// Creates a secret or sets a new value. App instances that use it are replaced one at a time.
-	SetSecret(context.Context, *v1.SetSecretRequest) (*v1.SetSecretResponse, error)
-	ListSecrets(context.Context, *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error)
-	// Removes a secret. It fails while an app uses the secret.
-	RemoveSecret(context.Context, *v1.RemoveSecretRequest) (*v1.RemoveSecretResponse, error)
 	// Starts a rotation of the secret encryption key and streams its progress. If a rotation is
 	// already in progress, it streams the progress of that one. The rotation continues if the caller
 	// disconnects. It ends when all secrets are re-encrypted and the servers have deleted the old
@@ -211,24 +145,6 @@ type SecretServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewSecretServiceHandler(svc SecretServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	secretServiceMethods := v1.File_argon_v1_secret_service_proto.Services().ByName("SecretService").Methods()
-	secretServiceSetSecretHandler := connect.NewUnaryHandlerSimple(
-		SecretServiceSetSecretProcedure,
-		svc.SetSecret,
-		connect.WithSchema(secretServiceMethods.ByName("SetSecret")),
-		connect.WithHandlerOptions(opts...),
-	)
-	secretServiceListSecretsHandler := connect.NewUnaryHandlerSimple(
-		SecretServiceListSecretsProcedure,
-		svc.ListSecrets,
-		connect.WithSchema(secretServiceMethods.ByName("ListSecrets")),
-		connect.WithHandlerOptions(opts...),
-	)
-	secretServiceRemoveSecretHandler := connect.NewUnaryHandlerSimple(
-		SecretServiceRemoveSecretProcedure,
-		svc.RemoveSecret,
-		connect.WithSchema(secretServiceMethods.ByName("RemoveSecret")),
-		connect.WithHandlerOptions(opts...),
-	)
 	secretServiceRotateSecretKeyHandler := connect.NewServerStreamHandlerSimple(
 		SecretServiceRotateSecretKeyProcedure,
 		svc.RotateSecretKey,
@@ -249,12 +165,6 @@ func NewSecretServiceHandler(svc SecretServiceHandler, opts ...connect.HandlerOp
 	)
 	return "/argon.v1.SecretService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case SecretServiceSetSecretProcedure:
-			secretServiceSetSecretHandler.ServeHTTP(w, r)
-		case SecretServiceListSecretsProcedure:
-			secretServiceListSecretsHandler.ServeHTTP(w, r)
-		case SecretServiceRemoveSecretProcedure:
-			secretServiceRemoveSecretHandler.ServeHTTP(w, r)
 		case SecretServiceRotateSecretKeyProcedure:
 			secretServiceRotateSecretKeyHandler.ServeHTTP(w, r)
 		case SecretServiceFetchSecretKeyProcedure:
@@ -269,18 +179,6 @@ func NewSecretServiceHandler(svc SecretServiceHandler, opts ...connect.HandlerOp
 
 // UnimplementedSecretServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedSecretServiceHandler struct{}
-
-func (UnimplementedSecretServiceHandler) SetSecret(context.Context, *v1.SetSecretRequest) (*v1.SetSecretResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.SetSecret is not implemented"))
-}
-
-func (UnimplementedSecretServiceHandler) ListSecrets(context.Context, *v1.ListSecretsRequest) (*v1.ListSecretsResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.ListSecrets is not implemented"))
-}
-
-func (UnimplementedSecretServiceHandler) RemoveSecret(context.Context, *v1.RemoveSecretRequest) (*v1.RemoveSecretResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.RemoveSecret is not implemented"))
-}
 
 func (UnimplementedSecretServiceHandler) RotateSecretKey(context.Context, *v1.RotateSecretKeyRequest, *connect.ServerStream[v1.RotateSecretKeyResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.RotateSecretKey is not implemented"))

@@ -22,7 +22,7 @@ import (
 func testState() *catalog.State {
 	st := resourcetest.NewState("a", "b", "c")
 	st.Cluster = &argonv1.Cluster{Id: "here"}
-	st.BackupTargets.Put("t", &argonv1.BackupTarget{Meta: meta("t"), Spec: &argonv1.BackupTargetSpec{MaxJobs: 2}})
+	st.BackupTargets.Put("t", &catalogv1.BackupTarget{Meta: meta("t"), Spec: &argonv1.BackupTargetSpec{MaxJobs: 2}})
 	return st
 }
 

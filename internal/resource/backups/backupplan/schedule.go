@@ -63,10 +63,10 @@ func Due(schedule, zone string, last, now time.Time) bool {
 }
 
 // MayWrite reports whether backups can be stored in a target.
-func MayWrite(t *argonv1.BackupTarget) bool { return t.GetSpec().GetAsOf() == "" }
+func MayWrite(t *catalogv1.BackupTarget) bool { return t.GetSpec().GetAsOf() == "" }
 
 // MayDelete reports whether backups can be removed from a target.
-func MayDelete(t *argonv1.BackupTarget) bool { return MayWrite(t) && !t.GetSpec().GetAppendOnly() }
+func MayDelete(t *catalogv1.BackupTarget) bool { return MayWrite(t) && !t.GetSpec().GetAppendOnly() }
 
 // Purpose identifies the jobs that repeat the same work.
 type Purpose struct {

@@ -29,8 +29,6 @@ const (
 	// Replaced is the value of LabelBackup on a volume that a restore has replaced. Policies skip the
 	// volume only while no workload uses it.
 	Replaced = "replaced"
-	// LabelDrill marks a drill's temporary projects. Its value is the job's ID.
-	LabelDrill = "backup-drill"
 )
 
 // Excluded reports whether a record is excluded from backups.
@@ -207,7 +205,7 @@ func candidates(st *catalog.State) (list []candidate) {
 
 // InDrill reports whether the project with the given key belongs to a drill.
 func InDrill(st *catalog.State, project string) bool {
-	return project != "" && st.ProjectByKey(project).GetMeta().GetLabels()[LabelDrill] != ""
+	return project != "" && st.ProjectByKey(project).GetDrillJobId() != ""
 }
 
 func (c candidate) selectedBy(p *catalogv1.BackupPolicy) bool {
@@ -254,7 +252,7 @@ func InUse(st *catalog.State, backupID string) bool {
 }
 
 // Expired returns the IDs of the backups in a target that this cluster's policies no longer keep.
-func Expired(st *catalog.State, t *argonv1.BackupTarget, all []*argonv1.Backup, now time.Time) (ids []string) {
+func Expired(st *catalog.State, t *catalogv1.BackupTarget, all []*argonv1.Backup, now time.Time) (ids []string) {
 	for p := range st.BackupPolicies.Values() {
 		spec := p.GetSpec()
 		zone, err := time.LoadLocation(spec.GetTimeZone())

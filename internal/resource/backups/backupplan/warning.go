@@ -63,7 +63,7 @@ func Warnings(st *catalog.State, now time.Time) (w []apiview.Warning) {
 	}
 	for t := range st.BackupTargets.Values() {
 		if n := len(t.GetDamagedBackupIds()); n > 0 {
-			text := fmt.Sprintf("backup target %s has %s: make new backups, verify again, and remove those that are still damaged",
+			text := fmt.Sprintf("backup target %s has %s: make new backups, verify again, and remove the backups that remain damaged",
 				t.GetMeta().GetName(), english.Plural(n, "damaged backup", ""))
 			w = append(w, apiview.About("backup-damaged", t, record.Hint(text, resource.Remedy(resource.ActionList, "backup", ""))))
 		}

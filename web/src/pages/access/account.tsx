@@ -2,7 +2,7 @@ import { base64Encode } from "@bufbuild/protobuf/wire";
 import { useEffect, useState } from "preact/hooks";
 import { call } from "@/api/client";
 import { rpc } from "@/api/rpc";
-import { can, identity, refreshIdentity, userName } from "@/api/session";
+import { identity, isClusterAdmin, refreshIdentity, userName } from "@/api/session";
 import { type Credential, CredentialType, type RoleBinding } from "@/gen/argon/v1/access_pb";
 import { type BeginTotpResponse } from "@/gen/argon/v1/auth_service_pb";
 import { AccessRole } from "@/gen/argon/v1/permission_pb";
@@ -22,7 +22,7 @@ const currentPassword = (user: string): Field => ({
   label: "Current password",
   type: "password",
   required: true,
-  when: () => user === userName() && identity.value?.user?.hasPassword,
+  when: () => user === userName() && identity.value?.user?.status?.hasPassword,
 });
 
 export const setPassword = (user: string, pin?: string) =>
@@ -97,7 +97,7 @@ const createToken = () =>
           ["8760h", "1 year"],
         ],
       },
-      user: { label: "User", flag: "user", placeholder: userName(), when: () => can(rpc.access.listUsers) },
+      user: { label: "User", flag: "user", placeholder: userName(), when: isClusterAdmin },
     },
     command: () => ["api-token", "create"],
     request: (v) => ({ user: v.user, description: v.description, ttl: { seconds: BigInt(3600 * parseInt(v.ttl)) } }),
@@ -140,23 +140,20 @@ export function Credentials({ type, user }: { type: CredentialType; user?: strin
 }
 
 export function AccountPage() {
-  const me = identity.value?.user;
+  const me = identity.value?.user?.status;
   const name = userName();
   return (
     <Page
       title="Account"
-      actions={[
-        !me?.user?.oidc && setPassword(name),
-        me?.hasPassword && (me.user?.totpEnabled ? disableTotp(name) : enableTotp()),
-      ]}
+      actions={[!me?.oidc && setPassword(name), me?.hasPassword && (me.totpEnabled ? disableTotp(name) : enableTotp())]}
     >
       <Card title={name}>
         <Facts
           of={{
             Roles: <Tags items={me?.roles.map(bindingName) ?? []} />,
             Groups: me?.groups.join(", "),
-            "Second factor": me?.user?.totpEnabled && "TOTP",
-            "Identity provider": me?.user?.oidc?.issuer,
+            "Second factor": me?.totpEnabled && "TOTP",
+            "Identity provider": me?.oidc?.issuer,
           }}
         />
       </Card>

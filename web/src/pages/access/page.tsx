@@ -1,13 +1,13 @@
 import { rpc } from "@/api/rpc";
-import { can } from "@/api/session";
+import { can, isClusterAdmin } from "@/api/session";
 import { type Live, live, names } from "@/api/store";
-import { CredentialType, HostAccess, HostAccessSchema } from "@/gen/argon/v1/access_pb";
-import { type ProjectView } from "@/gen/argon/v1/access_service_pb";
+import { CredentialType, HostAccess, HostAccessSchema, type ProjectSpec } from "@/gen/argon/v1/access_pb";
 import { AuditResult, type Event as ClusterEvent } from "@/gen/argon/v1/event_pb";
-import { action, creation, type Field, nameField, on, removal, type Values } from "@/lib/action";
+import { type Field, type Values } from "@/lib/action";
 import { type Amount, compare, enumName, exactSize } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { lines, match, parseEnum, parseSize } from "@/lib/parse";
+import { resourceKind } from "@/lib/resource";
 import { currentProject, param, setParam } from "@/lib/router";
 import { Credentials } from "@/pages/access/account";
 import { Groups, removalFlags, Roles, Users } from "@/pages/access/users";
@@ -17,8 +17,7 @@ import { List } from "@/ui/table";
 
 const featureName = (feature: HostAccess) => enumName(HostAccess, feature).replaceAll(" ", "-");
 
-function projectFields(view?: ProjectView): Record<string, Field> {
-  const spec = view?.project?.spec;
+function projectFields(spec?: ProjectSpec): Record<string, Field> {
   const quota = (label: string, flag: string, value?: string): Field => ({
     label,
     flag,
@@ -27,11 +26,11 @@ function projectFields(view?: ProjectView): Record<string, Field> {
   });
   return {
     description: { label: "Description", flag: "description", value: spec?.description },
-    cpus: { ...quota("vCPUs", "cpus", spec?.quota?.cpus?.toString()), section: "Quotas" },
-    memory: quota("Memory", "memory", exactSize(spec?.quota?.memoryBytes)),
-    storage: quota("Storage", "storage", exactSize(spec?.quota?.storageBytes)),
-    ips: quota("IP addresses", "ips", spec?.quota?.ips?.toString()),
-    allow: {
+    "quota.cpus": { ...quota("vCPUs", "cpus", spec?.quota?.cpus?.toString()), section: "Quotas" },
+    "quota.memory_bytes": quota("Memory", "memory", exactSize(spec?.quota?.memoryBytes)),
+    "quota.storage_bytes": quota("Storage", "storage", exactSize(spec?.quota?.storageBytes)),
+    "quota.ips": quota("IP addresses", "ips", spec?.quota?.ips?.toString()),
+    host_access: {
       section: "Host access",
       label: "Features",
       type: "list",
@@ -40,12 +39,12 @@ function projectFields(view?: ProjectView): Record<string, Field> {
       value: spec?.hostAccess.map(featureName),
       hint: "Each feature weakens the isolation of the servers: machines without KVM, extra container capabilities, shares in containers, direct kernel boot on Xen, and published ports below 1024.",
     },
-    networks: {
+    network_ids: {
       label: "Bridged networks",
       type: "list",
       flag: "network",
       options: names(live.network.in("default").filter((n) => n.record.spec?.kind.case === "bridged")),
-      value: view?.networks,
+      value: spec?.networkIds,
     },
   };
 }
@@ -56,52 +55,37 @@ function projectSpec(v: Values) {
     text === "unlimited" ? undefined : BigInt(match(text, /^(\d+)$/, "quota", 'a number or "unlimited"')[0]);
   return {
     description: v.description,
-    quota: { cpus: number(v.cpus), memoryBytes: size(v.memory), storageBytes: size(v.storage), ips: number(v.ips) },
-    hostAccess: lines(v.allow).map((name) => parseEnum(HostAccess, name)),
-    networkIds: lines(v.networks),
+    quota: {
+      cpus: number(v["quota.cpus"]),
+      memoryBytes: size(v["quota.memory_bytes"]),
+      storageBytes: size(v["quota.storage_bytes"]),
+      ips: number(v["quota.ips"]),
+    },
+    hostAccess: lines(v.host_access).map((name) => parseEnum(HostAccess, name)),
+    networkIds: lines(v.network_ids),
   };
 }
 
-const editProject = (p: Live<"project">) =>
-  action(rpc.access.setProject, {
-    ...on(p, "Edit", "project set"),
-    edit: true,
-    fields: projectFields(p.view),
-    command: (v) => [
-      "project",
-      "set",
-      p.name,
-      ...removalFlags("--disallow", p.record.spec?.hostAccess.map(featureName), v.allow),
-      ...removalFlags("--remove-network", p.view.networks, v.networks),
-    ],
-    request: (v) => ({
-      name: p.name,
-      revision: p.meta.revision,
-      spec: projectSpec(v),
-      updateMask: { paths: ["description", "quota", "host_access", "network_ids"] },
-    }),
-  });
+const projectKind = resourceKind("project", { command: "project", fields: projectFields, spec: projectSpec });
+
+const editProject = ({ record }: Live<"project">) =>
+  projectKind.edit(record, (v) => [
+    ...removalFlags("--disallow", record.spec?.hostAccess.map(featureName), v.host_access),
+    ...removalFlags("--remove-network", record.spec?.networkIds, v.network_ids),
+  ]);
 
 function Projects() {
   const usage =
     (key: "cpus" | "memoryBytes" | "storageBytes" | "ips") =>
-    (p: Live<"project">): [Amount?, Amount?] => [p.view.used?.[key], p.record.spec?.quota?.[key]];
-  const add = action(rpc.access.createProject, {
-    ...creation("project"),
-    fields: { name: nameField, ...projectFields() },
-    request: (v) => ({ name: v.name, spec: projectSpec(v) }),
-  });
+    (p: Live<"project">): [Amount?, Amount?] => [p.record.status?.used?.[key], p.record.spec?.quota?.[key]];
   return (
     <List<Live<"project">>
       label="projects"
       rows={live.project.all}
-      actions={[add]}
+      actions={[projectKind.create("Create project")]}
       menu={(p) => [
         editProject(p),
-        action(
-          rpc.access.removeProject,
-          removal(p, "project", "The project's default network and its role bindings are deleted."),
-        ),
+        projectKind.remove(p.record, "The project's default network and its role bindings are deleted."),
       ]}
       columns={[
         col.name(),
@@ -151,7 +135,7 @@ function AuditLog() {
 }
 
 export function AccessPage() {
-  const [clusterAdmin, admin] = [can(rpc.access.listUsers), can(rpc.access.listRoles)];
+  const [clusterAdmin, admin] = [isClusterAdmin(), can(rpc.access.listRoles)];
   return (
     <Page title="Access">
       <Tabs

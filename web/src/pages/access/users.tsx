@@ -2,10 +2,10 @@ import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { userName } from "@/api/session";
 import { live, names } from "@/api/store";
-import { type Group, type UserSpec } from "@/gen/argon/v1/access_pb";
-import { type RoleView, type UserView } from "@/gen/argon/v1/access_service_pb";
+import { type Group, type User } from "@/gen/argon/v1/access_pb";
+import { type RoleView } from "@/gen/argon/v1/access_service_pb";
 import { AccessRole } from "@/gen/argon/v1/permission_pb";
-import { action, type Actions, type Field, on, removal, type Values } from "@/lib/action";
+import { action, type Actions, type Field } from "@/lib/action";
 import { count, enumName } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { lines, parseEnum } from "@/lib/parse";
@@ -19,77 +19,65 @@ import { List } from "@/ui/table";
 export const removalFlags = (flag: string, before: string[] = [], after: string) =>
   before.filter((item) => !lines(after).includes(item)).flatMap((item) => [flag, item]);
 
-function userFields(groups: string[], spec?: UserSpec): Record<string, Field> {
-  return {
-    display_name: { label: "Display name", flag: "display-name", value: spec?.displayName },
-    groups: { label: "Groups", type: "list", flag: "group", options: groups, value: spec?.groups },
-  };
-}
+const newUserFields: Record<string, Field> = {
+  name: { label: "Name", required: true },
+  password: { label: "Password", type: "password", hint: "Leave empty for a user with API tokens only." },
+};
 
-const userSpec = (v: Values) => ({ displayName: v.display_name, groups: lines(v.groups), disabled: !!v.disabled });
-
-function userActions({ user }: UserView, groups: string[]): Actions {
-  const name = user?.meta?.name ?? "";
-  const subject = pinned("user", user!.meta!);
-  const other = name !== userName();
-  return [
-    action(rpc.access.setUser, {
-      ...on(subject, "Edit", "user set"),
-      edit: true,
-      fields: {
-        ...userFields(groups, user?.spec),
-        disabled: { label: "Disabled", type: "checkbox", flag: "disabled", value: user?.spec?.disabled },
-      },
-      command: (v) => ["user", "set", name, ...removalFlags("--remove-group", user?.spec?.groups, v.groups)],
-      request: (v, { changed }) => ({ name, spec: userSpec(v), updateMask: { paths: changed } }),
+const userKind = (groups: string[]) =>
+  resourceKind("user", {
+    command: "user",
+    fields: (spec) => ({
+      ...(!spec && newUserFields),
+      display_name: { label: "Display name", flag: "display-name", value: spec?.displayName },
+      groups: { label: "Groups", type: "list", flag: "group", options: groups, value: spec?.groups },
+      ...(spec && { disabled: { label: "Disabled", type: "checkbox", flag: "disabled", value: spec.disabled } }),
     }),
-    !user?.oidc && setPassword(name, subject.pin),
-    other && user?.totpEnabled && disableTotp(name, subject.pin),
-    action(
-      rpc.access.removeUser,
-      removal(
-        subject,
-        "user",
-        "The user's roles, sessions, API tokens and client certificates are revoked." +
-          (user?.oidc
-            ? " The next OIDC login creates the user again. To keep the user out, disable the user instead."
-            : ""),
-      ),
+    createFlags: (v) => (v.password ? [] : ["--no-password"]),
+    spec: (v) => ({
+      displayName: v.display_name,
+      groups: lines(v.groups),
+      disabled: !!v.disabled,
+      password: v.password,
+    }),
+  });
+
+function userActions(user: User, users: ReturnType<typeof userKind>): Actions {
+  const { name, pin } = pinned("user", user.meta!);
+  const oidc = user.status?.oidc;
+  return [
+    users.edit(user, (v) => removalFlags("--remove-group", user.spec?.groups, v.groups)),
+    !oidc && setPassword(name, pin),
+    name !== userName() && user.status?.totpEnabled && disableTotp(name, pin),
+    users.remove(
+      user,
+      "The user's roles, sessions, API tokens and client certificates are revoked." +
+        (oidc ? " The next OIDC login creates the user again. To keep the user out, disable the user instead." : ""),
     ),
   ];
 }
 
 export function Users() {
-  const { data, error } = useQuery(rpc.access.listUsers, {});
-  const groups = groupKind.useList().rows?.map((g) => g.meta?.name ?? "") ?? [];
-  const add = action(rpc.access.createUser, {
-    label: "Create user",
-    fields: {
-      name: { label: "Name", required: true },
-      password: { label: "Password", type: "password", hint: "Leave empty for a user with API tokens only." },
-      ...userFields(groups),
-    },
-    command: (v) => ["user", "create", v.name || "NAME", ...(v.password ? [] : ["--no-password"])],
-    request: (v) => ({ name: v.name, password: v.password, spec: userSpec(v) }),
-  });
+  const users = userKind(groupKind.useList().rows?.map((g) => g.meta?.name ?? "") ?? []);
+  const { rows, error } = users.useList();
   return (
-    <List<UserView>
+    <List<User>
       label="users"
-      rows={data?.users}
+      rows={rows}
       error={error}
-      actions={[add]}
-      menu={(u) => userActions(u, groups)}
+      actions={[users.create("Create user")]}
+      menu={(u) => userActions(u, users)}
       columns={[
-        col.text("Name", (u) => u.user?.meta?.name),
-        col.state((u) => (u.user?.spec?.disabled ? "disabled" : "active")),
-        col.text("Display name", (u) => u.user?.spec?.displayName),
+        col.text("Name", (u) => u.meta?.name),
+        col.state((u) => (u.spec?.disabled ? "disabled" : "active")),
+        col.text("Display name", (u) => u.spec?.displayName),
         col.text("Login", (u) =>
-          [u.hasPassword && "password", u.user?.totpEnabled && "TOTP", u.user?.oidc && "OIDC"]
+          [u.status?.hasPassword && "password", u.status?.totpEnabled && "TOTP", u.status?.oidc && "OIDC"]
             .filter(Boolean)
             .join(", "),
         ),
-        col.tags("Groups", (u) => u.groups),
-        col.tags("Roles", (u) => u.roles.map(bindingName)),
+        col.tags("Groups", (u) => u.status?.groups ?? []),
+        col.tags("Roles", (u) => u.status?.roles.map(bindingName) ?? []),
       ]}
     />
   );

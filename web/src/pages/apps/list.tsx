@@ -1,7 +1,6 @@
-import { rpc } from "@/api/rpc";
-import { type Live, live, type Named } from "@/api/store";
+import { type Live, live } from "@/api/store";
 import { DesiredState } from "@/gen/argon/v1/machine_pb";
-import { action, nameField, removal } from "@/lib/action";
+import { resourceKind } from "@/lib/resource";
 import { pathOf } from "@/lib/router";
 import { appActions, appMenu, runApp } from "@/pages/apps/actions";
 import { ComposeProjects } from "@/pages/apps/compose";
@@ -53,33 +52,34 @@ function Apps({ jobs }: { jobs: boolean }) {
   );
 }
 
-const setSecret = (secret?: Named) =>
-  action(rpc.secret.setSecret, {
-    label: secret ? "Set value" : "Set secret",
-    pin: secret?.pin,
-    project: secret?.project,
-    description: "An existing value is replaced, and the instances that use it are updated.",
-    fields: {
-      name: { ...nameField, value: secret?.name },
-      value: { label: "Value", type: "document", flag: "file", required: true },
+const secretKind = resourceKind("secret", {
+  command: "secret",
+  createWords: (v) => ["set", v.name || "NAME"],
+  fields: (spec) => ({
+    value: {
+      label: "Value",
+      type: "document",
+      flag: "file",
+      required: true,
+      hint: spec && "The instances that use the secret are replaced.",
     },
-    command: (v) => ["secret", "set", v.name || "NAME"],
-    request: (v) => ({ name: v.name, value: new TextEncoder().encode(v.value) }),
-  });
+  }),
+  spec: (v) => ({ value: new TextEncoder().encode(v.value) }),
+});
 
 function Secrets() {
   return (
     <List<Live<"secret">>
       label="secrets"
       rows={live.secret.visible}
-      actions={[setSecret()]}
+      actions={[secretKind.create("Create secret")]}
       columns={[
         col.name(),
         col.project(),
-        col.tags("Used by", (s) => [...s.view.apps, ...s.view.machines]),
-        col.time("Changed", (s) => s.record.values.at(-1)?.since),
+        col.tags("Used by", (s) => s.record.status?.apps.concat(s.record.status.machines) ?? []),
+        col.time("Changed", (s) => s.record.status?.since),
       ]}
-      menu={(s) => [setSecret(s), action(rpc.secret.removeSecret, removal(s, "secret", "The secret's value is lost."))]}
+      menu={(s) => [secretKind.edit(s.record), secretKind.remove(s.record, "The secret's value is lost.")]}
     />
   );
 }

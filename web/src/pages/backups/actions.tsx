@@ -1,19 +1,12 @@
 import { timestampFromDate } from "@bufbuild/protobuf/wkt";
 import { rpc } from "@/api/rpc";
+import { isClusterAdmin } from "@/api/session";
 import { live, names } from "@/api/store";
 import { type Backup } from "@/gen/argon/v1/backup_pb";
 import { action, type Actions, type Field, networkField, replicasField, storeField, type Values } from "@/lib/action";
 import { parseDuration, parseSize, parseTime } from "@/lib/parse";
 import { leave } from "@/lib/router";
-import {
-  backupPath,
-  bandwidthField,
-  isClusterAdmin,
-  openJob,
-  requestProject,
-  subjectName,
-  targetField,
-} from "@/pages/backups/common";
+import { backupPath, bandwidthField, openJob, requestProject, subjectName, targetField } from "@/pages/backups/common";
 import { Entries } from "@/pages/backups/jobs";
 import { Notices } from "@/ui/display";
 

@@ -1,16 +1,13 @@
 import { useEffect } from "preact/hooks";
-import { rpc } from "@/api/rpc";
-import { can } from "@/api/session";
+import { isClusterAdmin } from "@/api/session";
 import { live, names } from "@/api/store";
 import { type BackupJob, type BackupSubject } from "@/gen/argon/v1/backup_pb";
 import { type Field } from "@/lib/action";
 import { exactSize } from "@/lib/format";
-import { useQuery } from "@/lib/hooks";
+import { useResources } from "@/lib/resource";
 import { currentProject, href, navigate } from "@/lib/router";
 import { col } from "@/ui/columns";
 import { Failure } from "@/ui/display";
-
-export const isClusterAdmin = () => can(rpc.backup.createBackupTarget);
 
 /** Returns the project whose backups and targets are listed. Only a cluster admin can list all projects at once. */
 export const listedProject = () => currentProject.value || (isClusterAdmin() ? undefined : names(live.project.all)[0]);
@@ -37,15 +34,15 @@ export const bandwidthField = (placeholder: string, value?: bigint): Field => ({
 });
 
 function TargetSelect({ project, value, set }: { project?: string; value: string; set(value: string): void }) {
-  const { data, error } = useQuery(rpc.backup.listBackupTargets, {}, { project });
-  const targets = data?.targets.map((t) => t.meta!.name) ?? [];
+  const { rows, error } = useResources("backupTarget", { project });
+  const targets = rows?.map((t) => t.meta!.name) ?? [];
   useEffect(() => {
     if (targets.length === 1) set(targets[0]);
-  }, [data]);
+  }, [targets.join()]);
   return (
     <>
       <select aria-label="Target" required value={value} onInput={(e) => set(e.currentTarget.value)}>
-        <option value="">{!data ? "Loading…" : targets.length ? "Select a target" : "No target is available"}</option>
+        <option value="">{!rows ? "Loading…" : targets.length ? "Select a target" : "No target is available"}</option>
         {targets.map((name) => (
           <option value={name}>{name}</option>
         ))}

@@ -1,5 +1,5 @@
 import { rpc } from "@/api/rpc";
-import { can } from "@/api/session";
+import { can, isClusterAdmin } from "@/api/session";
 import { live } from "@/api/store";
 import { type Backup, type BackupItem, BackupItemType } from "@/gen/argon/v1/backup_pb";
 import { SnapshotConsistency } from "@/gen/argon/v1/volume_pb";
@@ -7,7 +7,7 @@ import { bytes, enumName, sum } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { currentPath, currentProject } from "@/lib/router";
 import { backupActions, recover } from "@/pages/backups/actions";
-import { backupPath, isClusterAdmin, listedProject, projectColumn, subjectName } from "@/pages/backups/common";
+import { backupPath, listedProject, projectColumn, subjectName } from "@/pages/backups/common";
 import { type BackupRef, Files } from "@/pages/backups/files";
 import { JobPage, Jobs } from "@/pages/backups/jobs";
 import { Policies } from "@/pages/backups/policies";

@@ -1,14 +1,16 @@
 import { useState } from "preact/hooks";
 import { call, errorText, pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
+import { isClusterAdmin } from "@/api/session";
 import { live, names } from "@/api/store";
 import { type BackupTarget, type BackupTargetSpec } from "@/gen/argon/v1/backup_pb";
-import { action, type Actions, type Field, nameField, on, removal, type Values } from "@/lib/action";
+import { action, type Actions, type Field, on, type Values } from "@/lib/action";
 import { saveFile } from "@/lib/download";
 import { exactDuration } from "@/lib/format";
-import { useAbortable, useQuery } from "@/lib/hooks";
+import { useAbortable } from "@/lib/hooks";
 import { lines, parseDuration, parseSize, parseTime } from "@/lib/parse";
-import { bandwidthField, isClusterAdmin, listedProject, openJob } from "@/pages/backups/common";
+import { resourceKind, useResources } from "@/lib/resource";
+import { bandwidthField, listedProject, openJob } from "@/pages/backups/common";
 import { col } from "@/ui/columns";
 import { Copyable, Failure } from "@/ui/display";
 import { List } from "@/ui/table";
@@ -16,7 +18,6 @@ import { List } from "@/ui/table";
 const isS3 = (v: Values) => v.url.startsWith("s3:");
 const isSftp = (v: Values) => v.url.startsWith("sftp:");
 
-/** Except for the credentials, the names of the fields are the paths of the update mask. */
 function locationFields(spec?: BackupTargetSpec): Record<string, Field> {
   return {
     url: {
@@ -119,6 +120,9 @@ const parseSpec = (v: Values) => ({
   verifySchedule: v.verify_schedule,
   pruneSchedule: v.prune_schedule,
   projects: lines(v.projects),
+  credentials: v.credentials,
+  recoveryKey: v.key || v.newKey,
+  existing: !!v.existing,
 });
 
 /** Generates a key once. A query would replace the saved key after a reconnect. */
@@ -161,22 +165,20 @@ const keyFields: Record<string, Field> = {
   },
 };
 
-function targetActions({ meta, spec }: BackupTarget): Actions {
-  const { name, revision } = meta!;
+const targetKind = resourceKind("backupTarget", {
+  command: "backup target",
+  fields: (spec) => ({ ...locationFields(spec), ...(!spec && keyFields), ...jobFields(spec) }),
+  createWords: (v) => ["add", v.name || "NAME", v.url || "URL"],
+  createFlags: (v) => [v.existing ? "--key-file" : "--save-key", "KEY_FILE"],
+  spec: parseSpec,
+});
+
+function targetActions(target: BackupTarget): Actions {
+  const { meta, spec } = target;
+  const { name } = meta!;
   const subject = pinned("backup-target", meta!);
   return [
-    action(rpc.backup.setBackupTarget, {
-      ...on(subject, "Edit", "backup target set"),
-      edit: true,
-      fields: { ...locationFields(spec), ...jobFields(spec) },
-      request: (v, { changed }) => ({
-        name,
-        revision,
-        spec: parseSpec(v),
-        credentials: v.credentials,
-        updateMask: { paths: changed.filter((path) => path !== "credentials") },
-      }),
-    }),
+    targetKind.edit(target),
     action(rpc.backup.verifyBackups, {
       ...on(subject, "Verify", "backup verify --target"),
       description: "Every chunk of every backup is downloaded and checked.",
@@ -192,13 +194,9 @@ function targetActions({ meta, spec }: BackupTarget): Actions {
         request: (v) => ({ target: name, dryRun: !!v.dryRun }),
         done: openJob,
       }),
-    action(
-      rpc.backup.removeBackupTarget,
-      removal(
-        subject,
-        "backup target",
-        "The cluster's copy of the recovery key is deleted. The backups are kept, and only your saved key can open them.",
-      ),
+    targetKind.remove(
+      target,
+      "The cluster's copy of the recovery key is deleted. The backups are kept, and only your saved key can open them.",
     ),
   ];
 }
@@ -211,43 +209,23 @@ function protection({ spec }: BackupTarget): string[] {
 }
 
 export function Targets() {
-  const { data, error } = useQuery(rpc.backup.listBackupTargets, {}, { project: listedProject() });
-  const add = action(rpc.backup.createBackupTarget, {
-    label: "Add target",
-    fields: { name: nameField, ...locationFields(), ...keyFields, ...jobFields() },
-    command: (v) => [
-      "backup",
-      "target",
-      "add",
-      v.name || "NAME",
-      v.url || "URL",
-      v.existing ? "--key-file" : "--save-key",
-      "KEY_FILE",
-    ],
-    request: (v) => ({
-      name: v.name,
-      spec: parseSpec(v),
-      credentials: v.credentials,
-      recoveryKey: v.key || v.newKey,
-      existing: !!v.existing,
-    }),
-  });
+  const { rows, error } = useResources("backupTarget", { project: listedProject() });
   const admin = isClusterAdmin();
   return (
     <List<BackupTarget>
       label="targets"
-      rows={data?.targets}
+      rows={rows}
       error={error}
-      actions={[add]}
+      actions={[targetKind.create("Add target")]}
       menu={targetActions}
       columns={[
         col.text("Name", (t) => t.meta?.name),
         admin && col.text("URL", (t) => t.spec?.url),
         col.tags("Protection", protection),
         admin && col.tags("Projects", (t) => t.spec?.projects),
-        admin && { ...col.size<BackupTarget>("Size at last prune", (t) => t.storedBytes), width: 140 },
-        admin && col.text("Damaged", (t) => t.damagedBackupIds.length, 95),
-        admin && col.text("Key fingerprint", (t) => t.keyFingerprint, 160),
+        admin && { ...col.size<BackupTarget>("Size at last prune", (t) => t.status?.storedBytes), width: 140 },
+        admin && col.text("Damaged", (t) => t.status?.damagedBackupIds.length, 95),
+        admin && col.text("Key fingerprint", (t) => t.status?.keyFingerprint, 160),
       ]}
     />
   );

@@ -107,7 +107,7 @@ function parseTarget(text: string) {
 
 const bridgedNetworks = (project: string) => [
   ...names(live.network.in(project).filter((n) => n.record.spec?.kind.case === "bridged")),
-  ...(live.project.find(project)?.view.networks ?? []),
+  ...(live.project.find(project)?.record.spec?.networkIds ?? []),
 ];
 
 function FloatingIPs() {
