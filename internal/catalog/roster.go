@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -40,11 +41,11 @@ type roster struct {
 
 type rosterEntry struct {
 	server  *argonv1.Server
-	encoded *argonv1.CatalogRecord
+	encoded *peerv1.CatalogRecord
 }
 
 // record returns the encoded summary of a server. The caller must not modify it.
-func (r *roster) record(id string, s *argonv1.Server) (*argonv1.CatalogRecord, error) {
+func (r *roster) record(id string, s *argonv1.Server) (*peerv1.CatalogRecord, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if known := r.of[id]; known.server == s {
@@ -64,17 +65,17 @@ func (r *roster) record(id string, s *argonv1.Server) (*argonv1.CatalogRecord, e
 // knownServers returns a summary of the server records that st already holds. The summary is sent
 // when a new catalog stream is opened, so that the sender can skip those records. It returns nil if
 // st holds the full catalog.
-func (st *State) knownServers() *argonv1.KnownServers {
+func (st *State) knownServers() *peerv1.KnownServers {
 	if st == nil || st.ScopeServerID == "" {
 		return nil
 	}
-	return &argonv1.KnownServers{Revision: st.Revision, Count: uint32(st.Servers.Len())}
+	return &peerv1.KnownServers{Revision: st.Revision, Count: uint32(st.Servers.Len())}
 }
 
 // knownServersExist reports whether st still contains all the servers that a follower already knows
 // about. The argument "known" is the follower's summary of those servers. st must be at least as
 // new as the summary.
-func knownServersExist(known *argonv1.KnownServers, st *State) bool {
+func knownServersExist(known *peerv1.KnownServers, st *State) bool {
 	if known == nil {
 		return false
 	}
@@ -89,7 +90,7 @@ func knownServersExist(known *argonv1.KnownServers, st *State) bool {
 
 // otherServers returns the server records to include in the first catalog update that is sent to a
 // follower.
-func (p *followerState) otherServers(st *State) (news []*argonv1.CatalogRecord, err error) {
+func (p *followerState) otherServers(st *State) (news []*peerv1.CatalogRecord, err error) {
 	for id, s := range st.Servers.All() {
 		if id == p.serverID || p.kept != nil && s.GetMeta().GetRevision() <= p.kept.GetRevision() {
 			continue

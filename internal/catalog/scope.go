@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -463,7 +464,7 @@ type followerState struct {
 	scope     serverScope
 	// kept summarizes the server records that the follower already had before its first update. It
 	// is nil if all server records must be sent.
-	kept   *argonv1.KnownServers
+	kept   *peerv1.KnownServers
 	roster *roster
 }
 
@@ -471,7 +472,7 @@ type followerState struct {
 // "changes" argument must list every difference from the previous state. The cost is linear in the
 // number of changes. If the changes affect which records the follower receives, the cost is also
 // linear in the number of those records.
-func (p *followerState) advance(st *State, changes Changes, volumeIDs []string) (updates []*argonv1.CatalogRecord, err error) {
+func (p *followerState) advance(st *State, changes Changes, volumeIDs []string) (updates []*peerv1.CatalogRecord, err error) {
 	before := p.scope
 	now := before
 	now.st = st
@@ -514,14 +515,14 @@ func (p *followerState) advance(st *State, changes Changes, volumeIDs []string) 
 }
 
 // diffRecord returns the update to send for one record, or nil if there is none.
-func diffRecord(before, now serverScope, r Ref, servers *roster) (*argonv1.CatalogRecord, error) {
+func diffRecord(before, now serverScope, r Ref, servers *roster) (*peerv1.CatalogRecord, error) {
 	old, record := before.record(r), now.record(r)
 	was, is := before.extent(r, old), now.extent(r, record)
 	if is == extentNone {
 		if was == extentNone {
 			return nil, nil
 		}
-		return &argonv1.CatalogRecord{Kind: r.Kind, Id: r.ID}, nil
+		return &peerv1.CatalogRecord{Kind: r.Kind, Id: r.ID}, nil
 	}
 	if was == is && record == old {
 		return nil, nil
@@ -541,10 +542,10 @@ func diffRecord(before, now serverScope, r Ref, servers *roster) (*argonv1.Catal
 	return encodeRecord(r, record)
 }
 
-func encodeRecord(r Ref, record proto.Message) (*argonv1.CatalogRecord, error) {
+func encodeRecord(r Ref, record proto.Message) (*peerv1.CatalogRecord, error) {
 	value, err := proto.Marshal(record)
 	if value == nil {
 		value = []byte{} // An empty record must be encoded as a non-nil value.
 	}
-	return &argonv1.CatalogRecord{Kind: r.Kind, Id: r.ID, Value: value}, err
+	return &peerv1.CatalogRecord{Kind: r.Kind, Id: r.ID, Value: value}, err
 }

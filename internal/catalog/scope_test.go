@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -61,7 +62,7 @@ func formatRefs(st *State) string {
 }
 
 // applyUpdates returns a server's partial state with the given updates applied.
-func applyUpdates(t interface{ Fatal(...any) }, st *State, news []*argonv1.CatalogRecord, err error) *State {
+func applyUpdates(t interface{ Fatal(...any) }, st *State, news []*peerv1.CatalogRecord, err error) *State {
 	next := st.Clone()
 	for _, r := range news {
 		if err == nil {

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -27,10 +28,10 @@ const maxBatchBytes = 1 << 20
 // that follower.
 type (
 	Requests interface {
-		Receive() (*argonv1.FollowCatalogRequest, error)
+		Receive() (*peerv1.FollowCatalogRequest, error)
 	}
 	Responses interface {
-		Send(*argonv1.FollowCatalogResponse) error
+		Send(*peerv1.FollowCatalogResponse) error
 	}
 )
 
@@ -41,7 +42,7 @@ type (
 func (v *View) Serve(ctx context.Context, serverID string, requests Requests, answers Responses) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	asked := make(chan *argonv1.FollowCatalogRequest)
+	asked := make(chan *peerv1.FollowCatalogRequest)
 	v.mu.Lock()
 	ended := v.ended
 	v.mu.Unlock()
@@ -72,7 +73,7 @@ func (v *View) Serve(ctx context.Context, serverID string, requests Requests, an
 	var news <-chan struct{} // nil before the follower's first request and while changes are being batched
 	var gathered <-chan time.Time
 	for {
-		var req *argonv1.FollowCatalogRequest
+		var req *peerv1.FollowCatalogRequest
 		select {
 		case req = <-asked:
 		case <-news:
@@ -114,7 +115,7 @@ type followerSession struct {
 
 // respond sends the pending catalog updates to the follower. If there are no updates, it sends a
 // response only if the follower asked for one (req is not nil).
-func (s *followerSession) respond(ctx context.Context, req *argonv1.FollowCatalogRequest) error {
+func (s *followerSession) respond(ctx context.Context, req *peerv1.FollowCatalogRequest) error {
 	volumeIDs := s.portion.volumeIDs
 	if req != nil {
 		volumeIDs = req.GetVolumeIds()
@@ -133,7 +134,7 @@ func (s *followerSession) respond(ctx context.Context, req *argonv1.FollowCatalo
 		return err
 	}
 	kept := s.portion.kept != nil
-	last := &argonv1.FollowCatalogResponse{Revision: st.Revision, Full: st.Full, Behind: durationpb.New(s.view.Behind()), ServersKept: kept}
+	last := &peerv1.FollowCatalogResponse{Revision: st.Revision, Full: st.Full, Behind: durationpb.New(s.view.Behind()), ServersKept: kept}
 	if st.Cluster != s.cluster {
 		last.Cluster = st.Cluster
 	}
@@ -150,7 +151,7 @@ func (s *followerSession) respond(ctx context.Context, req *argonv1.FollowCatalo
 		if n == len(records) {
 			break
 		}
-		if err := s.responses.Send(&argonv1.FollowCatalogResponse{
+		if err := s.responses.Send(&peerv1.FollowCatalogResponse{
 			Revision: st.Revision, Records: records[:n], More: true, ServersKept: kept,
 		}); err != nil {
 			return err
@@ -167,8 +168,8 @@ func (s *followerSession) respond(ctx context.Context, req *argonv1.FollowCatalo
 // pendingUpdates returns the latest state and the records that the follower has not yet received.
 // The state is nil if the call is ending.
 func (s *followerSession) pendingUpdates(
-	ctx context.Context, volumeIDs []string, known *argonv1.KnownServers,
-) (*State, []*argonv1.CatalogRecord, error) {
+	ctx context.Context, volumeIDs []string, known *peerv1.KnownServers,
+) (*State, []*peerv1.CatalogRecord, error) {
 	if st := s.view.stateIfUnchanged(s.listener); st != nil && slices.Equal(volumeIDs, s.portion.volumeIDs) {
 		s.portion.scope.st = st
 		return st, nil, nil
@@ -220,7 +221,7 @@ func (s *followerSession) await(ctx context.Context, turns chan<- struct{}) bool
 	s.keepalives.Go(func() {
 		for backoff.Sleep(waiting, timeout/2) == nil {
 			s.sending.Lock()
-			_ = s.responses.Send(&argonv1.FollowCatalogResponse{More: true}) // a broken stream is detected by the next response
+			_ = s.responses.Send(&peerv1.FollowCatalogResponse{More: true}) // a broken stream is detected by the next response
 			s.sending.Unlock()
 		}
 	})

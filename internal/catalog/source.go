@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -46,8 +47,8 @@ const (
 
 // Stream is the client side of a FollowCatalog call.
 type Stream interface {
-	Send(*argonv1.FollowCatalogRequest) error
-	Receive() (*argonv1.FollowCatalogResponse, error)
+	Send(*peerv1.FollowCatalogRequest) error
+	Receive() (*peerv1.FollowCatalogResponse, error)
 }
 
 // errOtherSource indicates that the view must get the catalog from a different source, such as
@@ -188,7 +189,7 @@ func (v *View) followAt(ctx context.Context, at *argonv1.Server, timeout time.Du
 		return false, err
 	}
 	p := &followClient{view: v, stream: stream, cancel: cancel}
-	answers, broken := make(chan *argonv1.FollowCatalogResponse), make(chan error, 1)
+	answers, broken := make(chan *peerv1.FollowCatalogResponse), make(chan error, 1)
 	if err := p.request(timeout, v.State().knownServers()); err != nil {
 		return false, err
 	}
@@ -268,7 +269,7 @@ type followClient struct {
 
 // request asks the server that streams the catalog for its current revision. It cancels the stream
 // if sending blocks for longer than timeout.
-func (p *followClient) request(timeout time.Duration, known *argonv1.KnownServers) error {
+func (p *followClient) request(timeout time.Duration, known *peerv1.KnownServers) error {
 	v := p.view
 	v.mu.Lock()
 	revision := v.wanted
@@ -278,7 +279,7 @@ func (p *followClient) request(timeout time.Duration, known *argonv1.KnownServer
 	v.mu.Unlock()
 	late := time.AfterFunc(timeout, p.cancel)
 	defer late.Stop()
-	err := p.stream.Send(&argonv1.FollowCatalogRequest{Revision: revision, VolumeIds: v.included(), KnownServers: known})
+	err := p.stream.Send(&peerv1.FollowCatalogRequest{Revision: revision, VolumeIds: v.included(), KnownServers: known})
 	if err != nil && !errors.Is(err, io.EOF) { // after io.EOF, Receive returns the cause
 		return fmt.Errorf("catalog: send request: %w", err)
 	}
@@ -287,7 +288,7 @@ func (p *followClient) request(timeout time.Duration, known *argonv1.KnownServer
 
 // take applies one response from the catalog stream. A new catalog state may span several
 // responses. If this response completes the state, take publishes the state and returns true.
-func (p *followClient) take(res *argonv1.FollowCatalogResponse) (whole bool, err error) {
+func (p *followClient) take(res *peerv1.FollowCatalogResponse) (whole bool, err error) {
 	v := p.view
 	if res.GetMore() && len(res.GetRecords()) == 0 {
 		return false, nil // keepalive from a busy source

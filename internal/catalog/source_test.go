@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -18,25 +19,25 @@ import (
 // call is an in-memory FollowCatalog stream.
 type call struct {
 	ctx      context.Context
-	requests chan *argonv1.FollowCatalogRequest
-	answers  chan *argonv1.FollowCatalogResponse
+	requests chan *peerv1.FollowCatalogRequest
+	answers  chan *peerv1.FollowCatalogResponse
 	ended    chan struct{} // closed after err is set
 	err      error
 }
 
 type clientStream struct{ *call }
 
-func (c clientStream) Send(m *argonv1.FollowCatalogRequest) error { return pass(c.call, c.requests, m) }
+func (c clientStream) Send(m *peerv1.FollowCatalogRequest) error { return pass(c.call, c.requests, m) }
 
-func (c clientStream) Receive() (*argonv1.FollowCatalogResponse, error) {
+func (c clientStream) Receive() (*peerv1.FollowCatalogResponse, error) {
 	return next(c.call, c.answers)
 }
 
 type serverStream struct{ *call }
 
-func (c serverStream) Send(m *argonv1.FollowCatalogResponse) error { return pass(c.call, c.answers, m) }
+func (c serverStream) Send(m *peerv1.FollowCatalogResponse) error { return pass(c.call, c.answers, m) }
 
-func (c serverStream) Receive() (*argonv1.FollowCatalogRequest, error) {
+func (c serverStream) Receive() (*peerv1.FollowCatalogRequest, error) {
 	return next(c.call, c.requests)
 }
 
@@ -75,7 +76,7 @@ type voters struct {
 func (v *voters) follow(serverID string) func(context.Context, *argonv1.Server) (catalog.Stream, error) {
 	return func(ctx context.Context, at *argonv1.Server) (catalog.Stream, error) {
 		v.begun.Add(1)
-		c := &call{ctx: ctx, requests: make(chan *argonv1.FollowCatalogRequest, 100), answers: make(chan *argonv1.FollowCatalogResponse, 100), ended: make(chan struct{})}
+		c := &call{ctx: ctx, requests: make(chan *peerv1.FollowCatalogRequest, 100), answers: make(chan *peerv1.FollowCatalogResponse, 100), ended: make(chan struct{})}
 		v.calls.Go(func() {
 			defer close(c.ended)
 			if v.old {
@@ -95,7 +96,7 @@ type muted struct {
 	name   string
 }
 
-func (m muted) Send(r *argonv1.FollowCatalogResponse) error {
+func (m muted) Send(r *peerv1.FollowCatalogResponse) error {
 	if _, silent := m.voters.silent.Load(m.name); silent {
 		return nil
 	}
@@ -200,8 +201,8 @@ func TestPartialView(t *testing.T) {
 // firstRequest is a request stream that sends only empty requests.
 type firstRequest struct{}
 
-func (firstRequest) Receive() (*argonv1.FollowCatalogRequest, error) {
-	return &argonv1.FollowCatalogRequest{}, nil
+func (firstRequest) Receive() (*peerv1.FollowCatalogRequest, error) {
+	return &peerv1.FollowCatalogRequest{}, nil
 }
 
 // A view switches to another voter when its source stops responding.

@@ -16,10 +16,12 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -68,9 +70,11 @@ func (s *apiServer) state() *catalog.State {
 }
 
 // unreachablePeers represents the other servers, which exist only in the catalog.
-type unreachablePeers struct{ resource.Peers }
+type unreachablePeers struct{ peer.Forwarder }
 
-func (unreachablePeers) Images(string) (resource.ImagePeer, error) { return nil, net.ErrClosed }
+func (unreachablePeers) Peer(string) (peerv1connect.PeerServiceClient, error) {
+	return nil, net.ErrClosed
+}
 
 func startAPIServer(t *testing.T) *apiServer {
 	t.Helper()

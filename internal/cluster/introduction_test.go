@@ -13,6 +13,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
@@ -28,7 +29,7 @@ func TestIntroductionLimitsTheResponse(t *testing.T) {
 	w := newTestCluster(t)
 	voter := w.first()
 	hostile := w.joinConfined(voter)
-	body, err := proto.Marshal(&argonv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: hostile.member.ID(), Name: strings.Repeat("x", 2<<20)}})
+	body, err := proto.Marshal(&peerv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: hostile.member.ID(), Name: strings.Repeat("x", 2<<20)}})
 	mustSucceed(t, err)
 	api := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/proto")
@@ -113,7 +114,7 @@ func TestDemotedServerIsNotEtcdEndpoint(t *testing.T) {
 	self := identity.Endpoint{ServerID: hostile.member.ID(), Address: voter.options.Address, Ports: identity.Ports{Etcd: etcd.AppPort}}
 	for name, m := range map[string]*Member{"known from server.json": stopped, "known from the view": forgetful} {
 		want := m.currentIdentity().Endpoints
-		_, err := m.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: self.ServerID}, &argonv1.IntroduceRequest{Self: self.Proto()})
+		_, err := m.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: self.ServerID}, &peerv1.IntroduceRequest{Self: self.Proto()})
 		mustSucceed(t, errors.Join(err, m.learnEndpoint(self, false)))
 		if got := m.currentIdentity().Endpoints; !slices.Equal(got, want) {
 			t.Errorf("%s: got endpoints %v, want %v", name, got, want)
@@ -135,7 +136,7 @@ func TestConfinedServerCannotRewriteIdentity(t *testing.T) {
 	m := &Member{opts: Options{Log: slog.New(slog.DiscardHandler)}, Paths: multipath.NewMonitor(slog.New(slog.DiscardHandler)), dir: identity.Dir(t.TempDir()), identity: &identity.Server{ServerID: "voter"}}
 	m.buildComponents()
 	self := identity.Endpoint{ServerID: "hostile", Name: "s4", Address: "192.0.2.4", Confined: true}
-	_, err := m.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: self.ServerID, Confined: true}, &argonv1.IntroduceRequest{Self: self.Proto()})
+	_, err := m.Discovery.Introduce(pki.Identity{Kind: pki.KindServer, ID: self.ServerID, Confined: true}, &peerv1.IntroduceRequest{Self: self.Proto()})
 	mustSucceed(t, err)
 	if got := m.currentIdentity().Servers; len(got) > 0 {
 		t.Errorf("its call was saved: %v", got)

@@ -19,6 +19,8 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/client"
@@ -216,13 +218,13 @@ func (a admissionService) BackupCluster(ctx context.Context, _ *argonv1.BackupCl
 
 // discoveryService is the part of the API that server discovery needs.
 type discoveryService struct {
-	argonv1connect.UnimplementedServerServiceHandler
+	peerv1connect.UnimplementedPeerServiceHandler
 	member *Member
 }
 
 type peerKey struct{}
 
-func (i discoveryService) Introduce(ctx context.Context, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
+func (i discoveryService) Introduce(ctx context.Context, req *peerv1.IntroduceRequest) (*peerv1.IntroduceResponse, error) {
 	who, err := pki.PeerIdentity(*ctx.Value(peerKey{}).(*tls.ConnectionState))
 	if err != nil {
 		return nil, err
@@ -238,13 +240,13 @@ func (i discoveryService) Introduce(ctx context.Context, req *argonv1.IntroduceR
 func (s *testServer) follow(ctx context.Context, at *argonv1.Server) (catalog.Stream, error) {
 	transport := &http.Transport{TLSClientConfig: s.member.ClientTLS(at.GetMeta().GetId()), ForceAttemptHTTP2: true, DisableKeepAlives: true}
 	api := &http.Client{Transport: client.WithCancellation(transport)}
-	return argonv1connect.NewCatalogServiceClient(api, "https://"+identity.EndpointOf(at).APIAddress()).FollowCatalog(ctx)
+	return peerv1connect.NewCatalogServiceClient(api, "https://"+identity.EndpointOf(at).APIAddress()).FollowCatalog(ctx)
 }
 
 // catalogService serves the catalog stream that testServer.follow opens.
 type catalogService struct{ server *testServer }
 
-func (c catalogService) FollowCatalog(ctx context.Context, stream *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse]) error {
+func (c catalogService) FollowCatalog(ctx context.Context, stream *connect.BidiStream[peerv1.FollowCatalogRequest, peerv1.FollowCatalogResponse]) error {
 	who, err := pki.PeerIdentity(*ctx.Value(peerKey{}).(*tls.ConnectionState))
 	view := c.server.served.Load()
 	if err != nil || view == nil {
@@ -256,8 +258,8 @@ func (c catalogService) FollowCatalog(ctx context.Context, stream *connect.BidiS
 func (s *testServer) api() *http.Server {
 	mux := http.NewServeMux()
 	mux.Handle(argonv1connect.NewClusterServiceHandler(admissionService{member: s.member}))
-	mux.Handle(argonv1connect.NewServerServiceHandler(discoveryService{member: s.member}))
-	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogService{s}))
+	mux.Handle(peerv1connect.NewPeerServiceHandler(discoveryService{member: s.member}))
+	mux.Handle(peerv1connect.NewCatalogServiceHandler(catalogService{s}))
 	var protocols http.Protocols
 	protocols.SetHTTP2(true)
 	known := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -180,7 +180,7 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	served := metrics.NewVolumes(m.view.State)
 	usage := s.newMeter(m, served)
 	m.history = &history.Recorder{
-		ServerID: id, Path: s.paths.history(), State: m.view.State, Read: usage.Counters, Peer: m.peers.Metrics, Log: s.Log,
+		ServerID: id, Path: s.paths.history(), State: m.view.State, Read: usage.Counters, Peer: m.peers.Peer, Log: s.Log,
 	}
 	meeting := &mirror.Barrier{Timeout: groupSnapshotTimeout}
 	store := &mirror.Store{

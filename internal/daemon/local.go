@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/host/chans"
@@ -73,7 +74,7 @@ func (s *server) SetDataAddress(ctx context.Context, address string) error {
 }
 
 // Introduce implements rpc.Local.
-func (s *server) Introduce(who resource.Caller, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
+func (s *server) Introduce(who resource.Caller, req *peerv1.IntroduceRequest) (*peerv1.IntroduceResponse, error) {
 	if who.Kind != resource.Server {
 		return nil, fmt.Errorf("caller %s is not a server", who.ID)
 	}

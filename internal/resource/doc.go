@@ -9,6 +9,7 @@
 // transaction, waits for the change to take effect if necessary, and returns a response or an
 // error. An operation never starts or places workloads. The agents and the controller do that in
 // response to the catalog. The packages of operations must not import Connect or net/http.
+// They reach other servers through Env.Peers.
 //
 // Before the transport calls an operation, it authenticates the caller and checks the permission
 // that the RPC declares. Operations do not repeat that check. They only filter their results by the

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/credential"
@@ -16,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/history"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/host/logfile"
@@ -38,7 +40,7 @@ type Local interface {
 	Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.InitResponse, error)
 	Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.JoinResponse, error)
 	// Introduce handles a request in which another server announces its address.
-	Introduce(who Caller, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error)
+	Introduce(who Caller, req *peerv1.IntroduceRequest) (*peerv1.IntroduceResponse, error)
 	// Meet contacts other servers of the cluster at the given addresses and exchanges endpoints
 	// with them.
 	Meet(ctx context.Context, addresses []string) ([]*argonv1.ServerEndpoint, error)
@@ -65,7 +67,7 @@ type Env struct {
 	Consoles  Consoles
 	Guests    Guests
 	Instances Instances
-	Peers     Peers
+	Peers     peer.Forwarder
 	Hasher    authn.Hasher
 	// RunID identifies this run of the daemon. The server's lease carries the same ID.
 	RunID string
@@ -95,7 +97,7 @@ type Env struct {
 	// SpoofedPackets returns this host's anti-spoofing counters by tap device. The field may be nil.
 	SpoofedPackets func() (map[string]uint64, error)
 	// HostResources lists the resources that this server holds for workloads and volumes.
-	HostResources func(context.Context) ([]*argonv1.HostResource, error)
+	HostResources func(context.Context) ([]*peerv1.HostResource, error)
 	// Route returns the source address and the device that this host uses to reach an address.
 	Route func(to netip.Addr) (source netip.Addr, device string, err error)
 	Now   func() time.Time

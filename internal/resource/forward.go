@@ -9,11 +9,12 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
 // CallMachineServer forwards a call to the server that the machine is assigned to.
-func (env *Env) CallMachineServer(ctx context.Context, m *argonv1.Machine, call func(context.Context, MachinePeer) error) error {
+func (env *Env) CallMachineServer(ctx context.Context, m *argonv1.Machine, call func(context.Context, peer.Machines) error) error {
 	machines, err := env.Peers.Machines(m.GetAssignment().GetServerId())
 	if err != nil {
 		return err
@@ -24,7 +25,7 @@ func (env *Env) CallMachineServer(ctx context.Context, m *argonv1.Machine, call 
 }
 
 // CopyResponses relays a peer's responses until the stream ends.
-func CopyResponses[M any](there PeerResponses[M], err error, send func(*M) error) error {
+func CopyResponses[M any](there peer.Responses[M], err error, send func(*M) error) error {
 	if err != nil {
 		return err
 	}
@@ -65,7 +66,7 @@ func (env *Env) RemoteServer(ctx context.Context, name string) (*argonv1.Server,
 
 // ProxyStream forwards a bidirectional stream to another server.
 func ProxyStream[Req, Res any](
-	ctx context.Context, stream Stream[Req, Res], first *Req, call func(context.Context) (PeerStream[Req, Res], error),
+	ctx context.Context, stream Stream[Req, Res], first *Req, call func(context.Context) (peer.Stream[Req, Res], error),
 ) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -113,4 +114,19 @@ func (env *Env) GuestError(m *argonv1.Machine, what string, err error) error {
 			m.GetStatus().GetReason())
 	}
 	return fmt.Errorf("%s of %s %s: %w", what, record.Noun(m), name, err)
+}
+
+type forwardedKey struct{}
+
+// WithForwarded returns a context that records whether another server forwarded the operation.
+func WithForwarded(ctx context.Context, forwarded bool) context.Context {
+	return context.WithValue(ctx, forwardedKey{}, forwarded)
+}
+
+// IsForwarded reports whether another server forwarded the operation. Such an operation is not
+// forwarded again, so that servers with different views of the catalog cannot form a loop. Any
+// caller can set this flag, so it must not be used for authentication.
+func IsForwarded(ctx context.Context) bool {
+	forwarded, _ := ctx.Value(forwardedKey{}).(bool)
+	return forwarded
 }

@@ -24,6 +24,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/api/errcode"
@@ -44,12 +46,13 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // fixture runs the API of server "a" against a real catalog. Each test simulates the agents and
 // controllers itself.
 type fixture struct {
-	t     *testing.T
-	etcd  *catalogtest.Etcd
-	store *catalog.Store
-	view  *catalog.View
-	env   *resource.Env
-	local *fakeLocal
+	t        *testing.T
+	etcd     *catalogtest.Etcd
+	store    *catalog.Store
+	view     *catalog.View
+	env      *resource.Env
+	local    *fakeLocal
+	listener *httptest.Server
 
 	cluster     argonv1connect.ClusterServiceClient
 	servers     argonv1connect.ServerServiceClient
@@ -62,7 +65,7 @@ type fixture struct {
 	checkpoints argonv1connect.CheckpointServiceClient
 	events      argonv1connect.EventServiceClient
 	apps        argonv1connect.AppServiceClient
-	secrets     argonv1connect.SecretServiceClient
+	peer        peerv1connect.PeerServiceClient
 }
 
 // fakeLocal is a fake implementation of Local. The test sets the server components (resource.Env) that
@@ -104,8 +107,8 @@ func (l *fakeLocal) Join(context.Context, *argonv1.JoinRequest) (*argonv1.JoinRe
 	return &argonv1.JoinResponse{}, nil
 }
 
-func (l *fakeLocal) Introduce(who resource.Caller, _ *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
-	return &argonv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: who.ID}}, nil
+func (l *fakeLocal) Introduce(who resource.Caller, _ *peerv1.IntroduceRequest) (*peerv1.IntroduceResponse, error) {
+	return &peerv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: who.ID}}, nil
 }
 
 func (l *fakeLocal) Meet(context.Context, []string) ([]*argonv1.ServerEndpoint, error) {
@@ -157,10 +160,10 @@ func newFixture(t *testing.T) *fixture {
 		Members: fakeMembers{}, Volumes: &fakeVolumes{}, Consoles: fakeConsoles{}, Guests: &fakeGuests{}, Now: time.Now, Log: log,
 		Lost:          func() map[string]time.Time { return nil },
 		HasKeys:       func(context.Context, string) (bool, error) { return false, nil },
-		HostResources: func(context.Context) ([]*argonv1.HostResource, error) { return nil, nil },
+		HostResources: func(context.Context) ([]*peerv1.HostResource, error) { return nil, nil },
 		History: &history.Recorder{
 			ServerID: "A", State: w.view.State, Log: log,
-			Peer: func(string) (argonv1connect.MetricsServiceClient, error) { return nil, net.ErrClosed },
+			Peer: func(string) (peerv1connect.PeerServiceClient, error) { return nil, net.ErrClosed },
 		},
 	}
 	for _, name := range []string{"a", "b"} {
@@ -196,6 +199,7 @@ func (w *fixture) serve(h http.Handler) {
 	s.EnableHTTP2 = true
 	s.StartTLS()
 	w.t.Cleanup(s.Close)
+	w.listener = s
 	c := s.Client()
 	w.cluster = argonv1connect.NewClusterServiceClient(c, s.URL)
 	w.servers = argonv1connect.NewServerServiceClient(c, s.URL)
@@ -208,7 +212,7 @@ func (w *fixture) serve(h http.Handler) {
 	w.checkpoints = argonv1connect.NewCheckpointServiceClient(c, s.URL)
 	w.events = argonv1connect.NewEventServiceClient(c, s.URL)
 	w.apps = argonv1connect.NewAppServiceClient(c, s.URL)
-	w.secrets = argonv1connect.NewSecretServiceClient(c, s.URL)
+	w.peer = peerv1connect.NewPeerServiceClient(c, s.URL)
 }
 
 // agents starts a goroutine that simulates the agents and controllers on every catalog change. It

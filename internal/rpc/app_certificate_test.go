@@ -5,6 +5,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -24,7 +25,7 @@ func TestConfinedServerActsOnlyForItsInstances(t *testing.T) {
 	}
 	b := w.as(serverB)
 	for id, want := range map[string]connect.Code{"own": 0, "foreign": connect.CodePermissionDenied, "missing": connect.CodePermissionDenied, "MB": connect.CodeNotFound} {
-		_, err := call(t, b.apps.SignAppCertificate, &argonv1.SignAppCertificateRequest{MachineId: id})
+		_, err := call(t, b.peer.SignAppCertificate, &peerv1.SignAppCertificateRequest{MachineId: id})
 		wantError(t, err, want, "")
 		if account := appplan.AccountOn(w.view.State(), id, "B"); (account != "") != (want == 0) {
 			t.Errorf("instance %s: a tunnel from server B gets NATS account %q", id, account)

@@ -6,7 +6,6 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -41,14 +40,6 @@ func TestAppDisk(t *testing.T) {
 	}
 }
 
-// imagePeer is another server that serves images.
-type imagePeer struct {
-	Peers
-	images argonv1connect.ImageServiceClient
-}
-
-func (p imagePeer) Images(string) (argonv1connect.ImageServiceClient, error) { return p.images, nil }
-
 func TestImportOfARemoteAppRunsLocally(t *testing.T) {
 	w := newFixture(t)
 	app, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "app", Format: "raw"}, disk(resource.MiB))
@@ -59,7 +50,7 @@ func TestImportOfARemoteAppRunsLocally(t *testing.T) {
 	there.ServerID = "B"
 	b := &fixture{t: t, local: &fakeLocal{env: &there}}
 	b.serve(asServer(New(b.local, w.env.Log).Handler(), resource.Caller{Kind: resource.Server, ID: "A", Serial: "1"}))
-	w.setPeers(imagePeer{images: b.images})
+	w.setPeers(onePeer{"B", b.listener})
 	w.env.Images, err = image.NewStore(image.Options{Dir: t.TempDir(), Log: w.env.Log})
 	w.must(err)
 

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/logfile"
@@ -27,15 +26,6 @@ func (c loggingInstances) ReadLog(ctx context.Context, _ string, q logfile.Query
 	return nil
 }
 
-type appPeer struct {
-	Peers
-	apps argonv1connect.AppServiceClient
-}
-
-func (p appPeer) Apps(string) (argonv1connect.AppServiceClient, error) {
-	return p.apps, nil
-}
-
 // Following an app's log continues when an instance moves to another server, includes instances
 // created later, and ends when the app is removed.
 func TestFollowInstanceLogs(t *testing.T) {
@@ -45,7 +35,7 @@ func TestFollowInstanceLogs(t *testing.T) {
 	b := &fixture{t: t, local: &fakeLocal{env: &there}}
 	b.serve(ForSocket(New(b.local, slog.New(slog.DiscardHandler)).Handler()))
 	w.env.Instances = loggingInstances{at: "a"}
-	w.setPeers(appPeer{apps: b.apps})
+	w.setPeers(onePeer{"B", b.listener})
 	app := &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 1}}
 	w.must(w.store.Apps.Create(t.Context(), app))
 	instanceOn := func(id, server string, number uint32) *argonv1.Machine {

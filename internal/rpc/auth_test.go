@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -50,8 +51,8 @@ func TestAuthorize(t *testing.T) {
 		{argonv1connect.ClusterServiceStatusProcedure, monitor, connect.CodePermissionDenied},
 		{argonv1connect.ClusterServiceInitProcedure, monitor, connect.CodePermissionDenied},
 		{argonv1connect.ServerServiceDiscoverServersProcedure, monitor, connect.CodePermissionDenied},
-		{argonv1connect.ServerServiceIntroduceProcedure, monitor, connect.CodePermissionDenied},
-		{argonv1connect.ImageServiceFetchImageProcedure, monitor, connect.CodePermissionDenied},
+		{peerv1connect.PeerServiceIntroduceProcedure, monitor, connect.CodePermissionDenied},
+		{peerv1connect.PeerServiceFetchImageProcedure, monitor, connect.CodePermissionDenied},
 		{argonv1connect.MachineServiceConsoleProcedure, monitor, connect.CodePermissionDenied},
 		{metricsPath, monitor, 0},
 		{metricsPath, client, 0},
@@ -64,15 +65,15 @@ func TestAuthorize(t *testing.T) {
 		{argonv1connect.ServerServiceDiscoverServersProcedure, admin, 0},
 		{argonv1connect.ServerServiceDiscoverServersProcedure, client, connect.CodePermissionDenied},
 		{argonv1connect.ServerServiceDiscoverServersProcedure, server, connect.CodePermissionDenied},
-		{argonv1connect.ServerServiceIntroduceProcedure, server, 0},
-		{argonv1connect.ServerServiceIntroduceProcedure, removed, connect.CodePermissionDenied},
-		{argonv1connect.ServerServiceIntroduceProcedure, replaced, connect.CodePermissionDenied},
-		{argonv1connect.ServerServiceIntroduceProcedure, admin, connect.CodePermissionDenied},
-		{argonv1connect.ServerServiceIntroduceProcedure, client, connect.CodePermissionDenied},
-		{argonv1connect.ServerServiceIntroduceProcedure, nobody, connect.CodePermissionDenied},
-		{argonv1connect.ImageServiceFetchImageProcedure, server, 0},
-		{argonv1connect.ImageServiceFetchImageProcedure, client, connect.CodePermissionDenied},
-		{argonv1connect.ImageServiceFetchImageProcedure, nobody, connect.CodeUnauthenticated},
+		{peerv1connect.PeerServiceIntroduceProcedure, server, 0},
+		{peerv1connect.PeerServiceIntroduceProcedure, removed, connect.CodePermissionDenied},
+		{peerv1connect.PeerServiceIntroduceProcedure, replaced, connect.CodePermissionDenied},
+		{peerv1connect.PeerServiceIntroduceProcedure, admin, connect.CodePermissionDenied},
+		{peerv1connect.PeerServiceIntroduceProcedure, client, connect.CodePermissionDenied},
+		{peerv1connect.PeerServiceIntroduceProcedure, nobody, connect.CodePermissionDenied},
+		{peerv1connect.PeerServiceFetchImageProcedure, server, 0},
+		{peerv1connect.PeerServiceFetchImageProcedure, client, connect.CodePermissionDenied},
+		{peerv1connect.PeerServiceFetchImageProcedure, nobody, connect.CodeUnauthenticated},
 	} {
 		ctx := resource.WithCaller(t.Context(), c.caller)
 		wantError(t, api.authorize(ctx, c.procedure), c.want, "")
@@ -88,7 +89,7 @@ func TestIntroductionsNeedNoCatalog(t *testing.T) {
 		want   connect.Code
 	}{{resource.Caller{Kind: resource.Server, ID: "B", Serial: "1"}, 0}, {resource.Caller{Kind: resource.Client, ID: "alice"}, connect.CodePermissionDenied}} {
 		ctx := resource.WithCaller(t.Context(), c.caller)
-		wantError(t, api.authorize(ctx, argonv1connect.ServerServiceIntroduceProcedure), c.want, "")
+		wantError(t, api.authorize(ctx, peerv1connect.PeerServiceIntroduceProcedure), c.want, "")
 	}
 }
 
@@ -127,7 +128,7 @@ func (w *fixture) anonymousServer() *httptest.Server {
 // procedures returns every procedure with the content type needed to call it.
 func procedures() map[string]string {
 	all := map[string]string{}
-	protoregistry.GlobalFiles.RangeFilesByPackage("argon.v1", func(file protoreflect.FileDescriptor) bool {
+	add := func(file protoreflect.FileDescriptor) bool {
 		services := file.Services()
 		for i := range services.Len() {
 			methods := services.Get(i).Methods()
@@ -136,7 +137,9 @@ func procedures() map[string]string {
 			}
 		}
 		return true
-	})
+	}
+	protoregistry.GlobalFiles.RangeFilesByPackage("argon.v1", add)
+	protoregistry.GlobalFiles.RangeFilesByPackage("argon.peer.v1", add)
 	return all
 }
 

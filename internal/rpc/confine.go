@@ -7,8 +7,9 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -82,11 +83,11 @@ func (a *API) authorizeObject(ctx context.Context, procedure string, request any
 	switch {
 	case s.Has(ref):
 		return nil
-	case st.ScopeServerID != "" && procedure == argonv1connect.ImageServiceFetchImageProcedure:
+	case st.ScopeServerID != "" && procedure == peerv1connect.PeerServiceFetchImageProcedure:
 		// This server holds only part of the catalog, and that part does not include the calling
 		// server's containers. Ask a voter, which holds the whole catalog.
-		voter := argonv1connect.NewImageServiceClient(&http.Client{Transport: anyVoter{env.View, a.local.Peers()}}, "https://voter")
-		_, err := voter.CheckImageAccess(ctx, &argonv1.CheckImageAccessRequest{Id: ref.Key, ServerId: s.ConfinedTo})
+		voter := peerv1connect.NewPeerServiceClient(&http.Client{Transport: anyVoter{env.View, a.local.Peers()}}, "https://voter")
+		_, err := voter.CheckImageAccess(ctx, &peerv1.CheckImageAccessRequest{Id: ref.Key, ServerId: s.ConfinedTo})
 		return err
 	}
 	return s.ErrNotAssigned(ref)

@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"net/url"
 	"path"
 	"slices"
 	"strings"
@@ -16,6 +15,8 @@ import (
 
 	"connectrpc.com/connect"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -138,7 +139,7 @@ func TestConfinedServerGetsOnlyItsSecrets(t *testing.T) {
 		{"MA", "a", 1, ""},
 		{"", "a", 1, ""},
 	} {
-		res, err := call(t, b.secrets.FetchSecretValue, &argonv1.FetchSecretValueRequest{MachineId: tt.machine, Name: tt.secret, Version: tt.version})
+		res, err := call(t, b.peer.FetchSecretValue, &peerv1.FetchSecretValueRequest{MachineId: tt.machine, Name: tt.secret, Version: tt.version})
 		if string(res.GetValue()) != tt.want || tt.want == "" && connect.CodeOf(err) != connect.CodePermissionDenied {
 			t.Errorf("%+v: got %q, %v", tt, res.GetValue(), err)
 		}
@@ -152,12 +153,10 @@ func (w *fixture) partialViewServer() *fixture {
 	voter := httptest.NewUnstartedServer(asServer(New(w.local, w.env.Log).Handler(), resource.Caller{Kind: resource.Server, ID: "C", Serial: "1"}))
 	voter.EnableHTTP2 = true
 	voter.StartTLS()
-	at, err := url.Parse(voter.URL)
-	w.must(err)
 	view := catalog.NewView(w.store, slog.New(slog.DiscardHandler)).From(catalog.Source{
 		ServerID: "C", Whole: func(*catalog.State) bool { return false },
 		Follow: func(ctx context.Context, _ *argonv1.Server) (catalog.Stream, error) {
-			return argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx)
+			return peerv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx)
 		},
 	})
 	ctx, cancel := context.WithCancel(context.Background())
@@ -174,7 +173,7 @@ func (w *fixture) partialViewServer() *fixture {
 	env := *w.env
 	env.ServerID, env.View = "C", view
 	c := &fixture{t: w.t, env: &env, local: &fakeLocal{env: &env}}
-	c.setPeers(onePeer{url: at, transport: voter.Client().Transport})
+	c.setPeers(onePeer{"A", voter})
 	return c
 }
 
@@ -184,7 +183,7 @@ func TestConfinedServerFetchesOnlyItsImages(t *testing.T) {
 	for name, source := range map[string]*fixture{"voter": w, "partial view": w.partialViewServer()} {
 		// The images have no files, so an authorized fetch fails with NotFound.
 		for id, want := range map[string]connect.Code{"IB": connect.CodeNotFound, "COPY": connect.CodeNotFound, "IA": connect.CodePermissionDenied} {
-			stream, err := source.as(serverB).images.FetchImage(t.Context(), &argonv1.FetchImageRequest{Id: id})
+			stream, err := source.as(serverB).peer.FetchImage(t.Context(), &peerv1.FetchImageRequest{Id: id})
 			w.must(err)
 			if stream.Receive() || connect.CodeOf(stream.Err()) != want {
 				t.Errorf("fetch %s from %s: %v, want %v", id, name, stream.Err(), want)

@@ -12,6 +12,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/api/schema"
@@ -69,7 +70,7 @@ func TestOnlyServersMaySendUnknownFields(t *testing.T) {
 		request  proto.Message
 		accepted bool
 	}{
-		"server":           {server, &argonv1.FetchImageRequest{}, true},
+		"server":           {server, &peerv1.FetchImageRequest{}, true},
 		"joining server":   {resource.Caller{}, &argonv1.AdmitRequest{}, true},
 		"forwarded client": {resource.Caller{Kind: resource.Bearer, By: &server}, &argonv1.RemoveVolumeRequest{}, false},
 	} {

@@ -92,7 +92,7 @@ func TestDiagnoseOtherServer(t *testing.T) {
 	b := &fixture{t: t, local: &fakeLocal{env: &there}}
 	b.serve(ForSocket(New(b.local, w.env.Log).Handler()))
 	b.local.writeLog(t, "of b")
-	w.setPeers(onePeer{servers: b.servers})
+	w.setPeers(onePeer{"B", b.listener})
 	if files, _, err := w.diagnose(&argonv1.DiagnoseRequest{Server: "b"}); err != nil || string(files["argon.log"]) != "of b\n" {
 		t.Errorf("%q, %v", files["argon.log"], err)
 	}

@@ -14,6 +14,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/errcode"
 	"github.com/argon-cluster/argon/client"
@@ -55,7 +56,7 @@ func TestErrorDetailsReachCallers(t *testing.T) {
 	_, none := call(t, w.machines.GetMachine, &argonv1.GetMachineRequest{Name: "mail"})
 	_, runs := call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web"})
 	_, makesNoSense := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "-"})
-	images, err := w.as(serverB).images.FetchImage(t.Context(), &argonv1.FetchImageRequest{Id: "none"})
+	images, err := w.as(serverB).peer.FetchImage(t.Context(), &peerv1.FetchImageRequest{Id: "none"})
 	w.must(err)
 	for images.Receive() {
 		t.Error("received data for a missing image")

@@ -5,8 +5,8 @@ import (
 	"net/http/httptest"
 	"testing"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	"github.com/argon-cluster/argon/internal/resource/clusters"
 )
 
@@ -19,9 +19,9 @@ func TestConfinedServerHasFewCatalogStreams(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	for i := range clusters.MaxFollowStreams + 1 {
-		stream := opened(argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx))
+		stream := opened(peerv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx))
 		defer func() { _, _ = stream.CloseRequest(), stream.CloseResponse() }()
-		_ = stream.Send(&argonv1.FollowCatalogRequest{}) // If Send fails, Receive returns the cause.
+		_ = stream.Send(&peerv1.FollowCatalogRequest{}) // If Send fails, Receive returns the cause.
 		if _, err := stream.Receive(); (err == nil) != (i < clusters.MaxFollowStreams) {
 			t.Errorf("stream %d: got %v; the limit is %d", i+1, err, clusters.MaxFollowStreams)
 		}

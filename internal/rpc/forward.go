@@ -17,6 +17,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -33,7 +34,7 @@ import (
 const callerHeader = "Argon-Caller"
 
 // apiPrefix is the common path prefix of all procedures.
-const apiPrefix = "/argon.v1."
+const apiPrefix = "/argon."
 
 // handledLocally reports whether this server handles a call itself instead of forwarding the call
 // to a voter. It applies to servers that hold only part of the catalog. A call is handled locally
@@ -41,11 +42,11 @@ const apiPrefix = "/argon.v1."
 func handledLocally(r *http.Request) bool {
 	switch r.URL.Path {
 	case argonv1connect.ClusterServiceInitProcedure, argonv1connect.ClusterServiceJoinProcedure,
-		argonv1connect.ServerServiceDiscoverServersProcedure, argonv1connect.ServerServiceIntroduceProcedure,
+		argonv1connect.ServerServiceDiscoverServersProcedure, peerv1connect.PeerServiceIntroduceProcedure,
 		argonv1connect.ServerServiceReadLogProcedure, argonv1connect.ServerServiceDiagnoseProcedure,
 		argonv1connect.ServerServiceFindRouteProcedure, argonv1connect.ClusterServiceGetSupportBundleProcedure,
-		argonv1connect.ImageServiceFetchImageProcedure, argonv1connect.VolumeServiceConnectVolumeProcedure,
-		argonv1connect.CatalogServiceFollowCatalogProcedure, argonv1connect.SecretServiceFetchSecretKeyProcedure:
+		peerv1connect.PeerServiceFetchImageProcedure, argonv1connect.VolumeServiceConnectVolumeProcedure,
+		peerv1connect.CatalogServiceFollowCatalogProcedure, peerv1connect.PeerServiceFetchSecretKeyProcedure:
 		return true
 	}
 	c := resource.CallerFrom(r.Context())

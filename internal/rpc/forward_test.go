@@ -6,15 +6,14 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"net/url"
 	"strings"
 	"sync"
 	"testing"
 
 	"connectrpc.com/connect"
 
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
@@ -52,14 +51,12 @@ func TestCallsThroughAVoter(t *testing.T) {
 		voter.Close()
 	})
 	t.Cleanup(end)
-	at, err := url.Parse(voter.URL)
-	w.must(err)
 
 	// B holds a partial catalog, which it streams from A.
 	view := catalog.NewView(w.store, slog.New(slog.DiscardHandler)).From(catalog.Source{
 		ServerID: "B", Whole: func(*catalog.State) bool { return false },
 		Follow: func(ctx context.Context, _ *argonv1.Server) (catalog.Stream, error) {
-			return argonv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx)
+			return peerv1connect.NewCatalogServiceClient(voter.Client(), voter.URL).FollowCatalog(ctx)
 		},
 	})
 	ctx, cancel := context.WithCancel(context.Background())
@@ -70,7 +67,7 @@ func TestCallsThroughAVoter(t *testing.T) {
 	there := *w.env
 	there.ServerID, there.View = "B", view
 	part := &fixture{t: t, env: &there, local: &fakeLocal{env: &there}}
-	part.setPeers(onePeer{url: at, transport: voter.Client().Transport})
+	part.setPeers(onePeer{"A", voter})
 	handler := New(part.local, w.env.Log).Handler()
 	part.serve(ForSocket(handler))
 

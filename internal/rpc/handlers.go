@@ -6,6 +6,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/apply/compose"
@@ -23,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/servers"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/support"
+	"github.com/argon-cluster/argon/internal/resource/usage"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/resource/watch"
 )
@@ -34,6 +36,10 @@ import (
 type (
 	checker        = invariant.Service
 	networkService = networks.Service
+	appService     = apps.Service
+	imageService   = images.Service
+	secretService  = secrets.Service
+	usageService   = usage.Service
 )
 
 type appHandler struct{ apps.Service }
@@ -61,7 +67,6 @@ type backupHandler struct {
 	backups.Targets
 	backups.Policies
 	backups.Jobs
-	backups.Data
 }
 
 func (h backupHandler) ExtractBackupFile(
@@ -81,7 +86,7 @@ func (h backupHandler) WatchBackupJob(
 type catalogHandler struct{ clusters.Catalog }
 
 func (h catalogHandler) FollowCatalog(
-	ctx context.Context, stream *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse],
+	ctx context.Context, stream *connect.BidiStream[peerv1.FollowCatalogRequest, peerv1.FollowCatalogResponse],
 ) error {
 	return bidiStream(ctx, stream, h.Catalog.FollowCatalog)
 }
@@ -121,12 +126,6 @@ func (h imageHandler) ImportImage(
 	ctx context.Context, stream *connect.BidiStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse],
 ) error {
 	return bidiStream(ctx, stream, h.Service.ImportImage)
-}
-
-func (h imageHandler) FetchImage(
-	ctx context.Context, req *argonv1.FetchImageRequest, stream *connect.ServerStream[argonv1.FetchImageResponse],
-) error {
-	return serverStream(ctx, req, stream, h.Service.FetchImage)
 }
 
 func (h imageHandler) PullImage(
@@ -227,7 +226,6 @@ type serverHandler struct {
 	servers.Service
 	servers.Host
 	networkService
-	checker
 }
 
 func (h serverHandler) ReadLog(
@@ -294,4 +292,21 @@ func (h authHandler) Logout(ctx context.Context, req *argonv1.LogoutRequest) (*a
 		setSessionCookie(callInfo(ctx).ResponseHeader(), "", time.Unix(0, 0))
 	}
 	return res, err
+}
+
+type peerHandler struct {
+	appService
+	imageService
+	networkService
+	secretService
+	usageService
+	checker
+	backups.Data
+	servers.Host
+}
+
+func (h peerHandler) FetchImage(
+	ctx context.Context, req *peerv1.FetchImageRequest, stream *connect.ServerStream[peerv1.FetchImageResponse],
+) error {
+	return serverStream(ctx, req, stream, h.imageService.FetchImage)
 }

@@ -4,13 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
+	"net/url"
 	"slices"
 	"testing"
 
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
@@ -43,7 +44,7 @@ func TestReadLog(t *testing.T) {
 	there.ServerID = "B"
 	b := &fixture{t: t, local: &fakeLocal{env: &there}}
 	b.serve(ForSocket(New(b.local, w.env.Log).Handler()))
-	w.setPeers(onePeer{servers: b.servers})
+	w.setPeers(onePeer{"B", b.listener})
 	w.local.writeLog(t, "a0", "a1", "a2")
 	b.local.writeLog(t, "b0", "b1", "b2")
 	for _, c := range []struct {
@@ -65,8 +66,8 @@ func TestReadLog(t *testing.T) {
 }
 
 // noPeer simulates an unreachable server.
-type noPeer struct{ Peers }
+type noPeer struct{}
 
-func (noPeer) Servers(string) (argonv1connect.ServerServiceClient, error) {
-	return nil, connect.NewError(connect.CodeUnavailable, errors.New("connection refused"))
+func (noPeer) API(string) (*url.URL, http.RoundTripper, error) {
+	return nil, nil, connect.NewError(connect.CodeUnavailable, errors.New("connection refused"))
 }

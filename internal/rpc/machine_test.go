@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"sync"
 	"testing"
@@ -15,8 +16,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/servers"
@@ -85,7 +86,7 @@ func TestImages(t *testing.T) {
 	wantError(t, err, connect.CodeInvalidArgument, "https")
 
 	id := image.GetMeta().GetId()
-	stream, err := w.as(serverB).images.FetchImage(t.Context(), &argonv1.FetchImageRequest{Id: id})
+	stream, err := w.as(serverB).peer.FetchImage(t.Context(), &peerv1.FetchImageRequest{Id: id})
 	w.must(err)
 	got := make([]byte, 2*resource.MiB)
 	for stream.Receive() {
@@ -298,33 +299,18 @@ func echo(t *testing.T, stream *connect.BidiStreamForClientSimple[argonv1.Consol
 	_ = stream.CloseResponse()
 }
 
-// onePeer implements Peers for a cluster with one other server, B. The clients that it returns call
-// the ordinary API handlers, which run with server B's components.
+// onePeer implements Peers for a cluster with one other server.
 type onePeer struct {
-	machines argonv1connect.MachineServiceClient
-	volumes  argonv1connect.VolumeServiceClient
-	servers  argonv1connect.ServerServiceClient
-
-	url       *url.URL
-	transport http.RoundTripper
+	id     string
+	server *httptest.Server
 }
 
-func (p onePeer) Servers(string) (argonv1connect.ServerServiceClient, error) { return p.servers, nil }
-
-func (p onePeer) Apps(string) (argonv1connect.AppServiceClient, error)     { return nil, nil }
-func (p onePeer) Images(string) (argonv1connect.ImageServiceClient, error) { return nil, nil }
-
-func (p onePeer) Backups(string) (argonv1connect.BackupServiceClient, error) { return nil, nil }
-
-func (p onePeer) API(string) (*url.URL, http.RoundTripper, error) { return p.url, p.transport, nil }
-
-func (p onePeer) Volumes(string) (argonv1connect.VolumeServiceClient, error) { return p.volumes, nil }
-
-func (p onePeer) Machines(serverID string) (argonv1connect.MachineServiceClient, error) {
-	if serverID != "B" {
-		return nil, errors.New("no such server")
+func (p onePeer) API(id string) (*url.URL, http.RoundTripper, error) {
+	if id != p.id {
+		return nil, nil, errors.New("no such server")
 	}
-	return p.machines, nil
+	base, err := url.Parse(p.server.URL)
+	return base, p.server.Client().Transport, err
 }
 
 func TestConsoleOfAnotherServer(t *testing.T) {
@@ -333,7 +319,7 @@ func TestConsoleOfAnotherServer(t *testing.T) {
 	there.ServerID = "B"
 	b := &fixture{t: t, local: &fakeLocal{env: &there}}
 	b.serve(ForSocket(New(b.local, w.env.Log).Handler()))
-	w.setPeers(onePeer{machines: b.machines})
+	w.setPeers(onePeer{"B", b.listener})
 	echo(t, w.console("B"))
 }
 

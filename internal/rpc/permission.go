@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/api/schema"
@@ -95,7 +96,7 @@ func (a *API) authorize(ctx context.Context, procedure string) error {
 	switch {
 	case perm == nil:
 		return resource.Errorf(resource.ReasonNotAllowed, "RPC %.100q is denied because it declares no permission", procedure)
-	case procedure == argonv1connect.ServerServiceIntroduceProcedure:
+	case procedure == peerv1connect.PeerServiceIntroduceProcedure:
 		return a.authorizeIntroduction(c) // must work without the catalog
 	}
 	if err := checkAudience(c, perm); err != nil {

@@ -91,7 +91,7 @@ func TestPinnedOperationDetectsAReplacement(t *testing.T) {
 	w.root.fails("was changed since", "RemoveVolume", `{"name": "db", "revision": %q}`, read.get("revision"))
 
 	peer := w.root.in("")
-	setForwarded(ctx, peer.header, "B")
+	forwarder{self: "B"}.mark(ctx, peer.header)
 	peer.fails("was replaced", "ExportVolume", `{"volume": "db", "format": "raw", "snapshot": "s"}`)
 	peer.fails("was replaced", "ImportVolume", `{"header": {"name": "db"}}`)
 	peer.ok("GetVolume", `{"name": "old"}`)

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/auth/authz"
@@ -62,7 +63,7 @@ func revocable(ctx context.Context, env *resource.Env, path string) func(*catalo
 	// removal from that stream. The stream ends after it has reported the removal.
 	method := methodOf(path)
 	server := c.Server() != nil && method != nil && (method.IsStreamingServer() || method.IsStreamingClient()) &&
-		path != argonv1connect.CatalogServiceFollowCatalogProcedure
+		path != peerv1connect.CatalogServiceFollowCatalogProcedure
 	if !user && !server {
 		return nil
 	}

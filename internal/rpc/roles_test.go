@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"maps"
-	"net"
 	"os"
 	"path"
 	"slices"
@@ -50,7 +49,7 @@ func TestRoleTable(t *testing.T) {
 	bodies["CheckCluster"] = `{"grace": "0s"}`
 	logout := argonv1connect.AuthServiceLogoutProcedure
 	all := slices.DeleteFunc(slices.Sorted(maps.Keys(procedures())), func(p string) bool { return p == logout })
-	w.setPeers(unreachablePeers{})
+	w.setPeers(noPeer{})
 
 	table := rolesHeader + fmt.Sprintf("%-44s%-9s%-9s%-9s%s\n", "", "login", "inside", "outside", "cluster")
 	addRow := func(title, name, body string) {
@@ -70,7 +69,7 @@ func TestRoleTable(t *testing.T) {
 	for _, procedure := range append(all, logout) {
 		name := path.Base(procedure)
 		if !permissionOf(procedure).GetPerKind() {
-			addRow(strings.TrimPrefix(procedure, apiPrefix), name, cmp.Or(bodies[name], "{}"))
+			addRow(strings.TrimPrefix(strings.TrimPrefix(procedure, apiPrefix), "v1."), name, cmp.Or(bodies[name], "{}"))
 			continue
 		}
 		for _, kind := range schema.Kinds() {
@@ -90,12 +89,6 @@ func TestRoleTable(t *testing.T) {
 	if d := diff.Diff(file, want, "observed", []byte(table)); d != nil {
 		t.Errorf("review the difference, and accept it with -update:\n%s", d)
 	}
-}
-
-type unreachablePeers struct{ Peers }
-
-func (unreachablePeers) Servers(string) (argonv1connect.ServerServiceClient, error) {
-	return nil, net.ErrClosed
 }
 
 func TestRolesCannotBeEscalated(t *testing.T) {

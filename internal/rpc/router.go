@@ -7,6 +7,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
@@ -64,7 +65,7 @@ func needsMembership(procedure string) bool {
 	case argonv1connect.ClusterServiceInitProcedure, argonv1connect.ClusterServiceJoinProcedure,
 		argonv1connect.ClusterServiceStatusProcedure, argonv1connect.ClusterServiceCheckUpgradeProcedure,
 		argonv1connect.ClusterServiceGetSupportBundleProcedure,
-		argonv1connect.ServerServiceDiscoverServersProcedure, argonv1connect.ServerServiceIntroduceProcedure,
+		argonv1connect.ServerServiceDiscoverServersProcedure, peerv1connect.PeerServiceIntroduceProcedure,
 		argonv1connect.ServerServiceReadLogProcedure, argonv1connect.ServerServiceDiagnoseProcedure,
 		argonv1connect.ApplyServiceConvertComposeProcedure:
 		return false
@@ -91,9 +92,8 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 		backups.Targets{Env: env},
 		backups.Policies{Env: env},
 		backups.Jobs{Env: env},
-		backups.Data{Env: env},
 	}, with))
-	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogHandler{
+	mux.Handle(peerv1connect.NewCatalogServiceHandler(catalogHandler{
 		clusters.Catalog{Env: env, Followers: &a.followers},
 	}, with))
 	mux.Handle(argonv1connect.NewCheckpointServiceHandler(machines.Checkpoints{Env: env}, with))
@@ -113,6 +113,16 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 	mux.Handle(argonv1connect.NewMetricsServiceHandler(usage.Service{Env: env}, with))
 	mux.Handle(argonv1connect.NewNetworkServiceHandler(networks.Service{Env: env}, with))
 	mux.Handle(argonv1connect.NewNotifierServiceHandler(notifiers.Service{Env: env}, with))
+	mux.Handle(peerv1connect.NewPeerServiceHandler(peerHandler{
+		appService{Env: env},
+		imageService{Env: env},
+		networkService{Env: env},
+		secretService{Env: env},
+		usageService{Env: env},
+		checker{Env: env},
+		backups.Data{Env: env},
+		host,
+	}, with))
 	mux.Handle(argonv1connect.NewApplyServiceHandler(applyHandler{
 		apply.NewService(env, a.freezer, a.callOnBehalf), a.compose,
 	}, with))
@@ -121,7 +131,7 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 	}, with))
 	mux.Handle(argonv1connect.NewSecretServiceHandler(secretHandler{secrets.Service{Env: env}}, with))
 	mux.Handle(argonv1connect.NewServerServiceHandler(serverHandler{
-		servers.Service{Env: env, Local: a.local}, host, networkService{Env: env}, checker{Env: env},
+		servers.Service{Env: env, Local: a.local}, host, networkService{Env: env},
 	}, with))
 	mux.Handle(argonv1connect.NewShareServiceHandler(shares.Service{Env: env}, with))
 	mux.Handle(argonv1connect.NewSnapshotServiceHandler(volumes.Snapshots{Env: env, Freezer: a.freezer}, with))

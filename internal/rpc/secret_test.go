@@ -10,8 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -169,16 +170,16 @@ func TestSecretKeyIsForServers(t *testing.T) {
 		{resource.Caller{Kind: resource.Client, ID: "alice"}, false},
 		{resource.Caller{Kind: resource.Admin, By: &resource.Caller{Kind: resource.Server, ID: "B", Serial: "1"}}, false},
 	} {
-		err := api.authorize(resource.WithCaller(t.Context(), tt.who), argonv1connect.SecretServiceFetchSecretKeyProcedure)
+		err := api.authorize(resource.WithCaller(t.Context(), tt.who), peerv1connect.PeerServiceFetchSecretKeyProcedure)
 		if (err == nil) != tt.want {
 			t.Errorf("%+v: %v", tt.who, err)
 		}
 	}
-	res, err := secrets.Service{Env: api.local.Env()}.FetchSecretKey(t.Context(), &argonv1.FetchSecretKeyRequest{Id: st.Cluster.GetSecretKeyId()})
+	res, err := secrets.Service{Env: api.local.Env()}.FetchSecretKey(t.Context(), &peerv1.FetchSecretKeyRequest{Id: st.Cluster.GetSecretKeyId()})
 	if err != nil || len(res.GetKey()) != 32 {
 		t.Errorf("FetchSecretKey = %v, %v", res, err)
 	}
-	_, err = secrets.Service{Env: api.local.Env()}.FetchSecretKey(t.Context(), &argonv1.FetchSecretKeyRequest{Id: "../lock"})
+	_, err = secrets.Service{Env: api.local.Env()}.FetchSecretKey(t.Context(), &peerv1.FetchSecretKeyRequest{Id: "../lock"})
 	wantError(t, err, connect.CodeNotFound, "no secret encryption key")
 }
 

@@ -15,7 +15,7 @@ func TestSetServer(t *testing.T) {
 	there.ServerID = "B"
 	b := &fixture{t: t, local: &fakeLocal{env: &there}}
 	b.serve(ForSocket(New(b.local, w.env.Log).Handler()))
-	w.setPeers(onePeer{servers: b.servers})
+	w.setPeers(onePeer{"B", b.listener})
 	lost := &argonv1.Server{Meta: &argonv1.Meta{Id: "L", Name: "l"}, Roles: record.AllRoles(), Address: "192.0.2.9", CertificateSerial: "1"}
 	w.must(w.store.Servers.Create(t.Context(), lost))
 	for _, c := range []struct {

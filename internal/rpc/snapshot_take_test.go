@@ -63,7 +63,7 @@ func TestSnapshotConsistency(t *testing.T) {
 	b := &fixture{t: t, local: &fakeLocal{env: &there}}
 	remote := New(b.local, w.env.Log)
 	b.serve(ForSocket(remote.Handler()))
-	w.setPeers(onePeer{machines: b.machines})
+	w.setPeers(onePeer{"B", b.listener})
 	for _, c := range []struct {
 		name, server string
 		freeze       error

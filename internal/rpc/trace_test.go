@@ -44,7 +44,7 @@ func TestTraceQueriesServer(t *testing.T) {
 	there.ServerID, there.Route = "B", route("203.0.113.2")
 	b := &fixture{t: t, local: &fakeLocal{env: &there}}
 	b.serve(ForSocket(New(b.local, w.env.Log).Handler()))
-	w.setPeers(onePeer{servers: b.servers})
+	w.setPeers(onePeer{"B", b.listener})
 	w.env.Route = route("203.0.113.1")
 	for on, want := range map[string]string{"A": "egress from a with source 203.0.113.1", "B": "egress from b with source 203.0.113.2"} {
 		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{

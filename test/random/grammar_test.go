@@ -24,7 +24,6 @@ var exemptions = map[string]string{
 	"hashes a password, which is slow on purpose":             "Login SetPassword SetTotp",
 	"would lock the tester's users out":                       "Logout RemoveCredential",
 	"changes only the inside of a guest":                      "Console Display ExecInApp",
-	"is reserved for servers":                                 "PushSamples",
 }
 
 func TestEveryMutatingRPCIsGenerated(t *testing.T) {

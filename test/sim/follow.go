@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -79,8 +80,8 @@ func (e streamEnd[Out, In]) Receive() (m In, err error) {
 // call implements catalog.Source.Follow.
 func (s *server) call(ctx context.Context, at *argonv1.Server) (catalog.Stream, error) {
 	type (
-		request = *argonv1.FollowCatalogRequest
-		answer  = *argonv1.FollowCatalogResponse
+		request = *peerv1.FollowCatalogRequest
+		answer  = *peerv1.FollowCatalogResponse
 	)
 	ctx, cancel := context.WithCancel(ctx)
 	const buffered = 64 // This simulates a connection's buffering.
@@ -124,7 +125,7 @@ type stubStream struct {
 }
 
 // Receive implements catalog.Requests. It polls when there has been no update for a while.
-func (t *stubStream) Receive() (*argonv1.FollowCatalogRequest, error) {
+func (t *stubStream) Receive() (*peerv1.FollowCatalogRequest, error) {
 	if t.asked {
 		quiet := time.NewTimer(t.server.w.pollInterval())
 		defer quiet.Stop()
@@ -142,13 +143,13 @@ func (t *stubStream) Receive() (*argonv1.FollowCatalogRequest, error) {
 		}
 	}
 	t.asked = true
-	return &argonv1.FollowCatalogRequest{Revision: max(t.revision.Load(), t.server.wanted.Load())}, nil
+	return &peerv1.FollowCatalogRequest{Revision: max(t.revision.Load(), t.server.wanted.Load())}, nil
 }
 
 // Send implements catalog.Responses. It keeps only the records of this server's machines and
 // volumes, and it shares those records with the sender instead of copying them. Both measures save
 // memory: thousands of complete catalog.View caches would not fit in one process.
-func (t *stubStream) Send(res *argonv1.FollowCatalogResponse) error {
+func (t *stubStream) Send(res *peerv1.FollowCatalogResponse) error {
 	s := t.server
 	if t.machines == nil {
 		t.machines, t.volumes = map[string]*argonv1.Machine{}, map[string]*argonv1.Volume{}

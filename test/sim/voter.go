@@ -15,6 +15,8 @@ import (
 
 	"connectrpc.com/connect"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -93,7 +95,7 @@ func (v *voter) run(w *World, address string) error {
 	}
 	mux := http.NewServeMux()
 	mux.Handle(argonv1connect.NewClusterServiceHandler(admission{member: v.member}))
-	mux.Handle(argonv1connect.NewCatalogServiceHandler(catalogService{v.view}))
+	mux.Handle(peerv1connect.NewCatalogServiceHandler(catalogService{v.view}))
 	api := &http.Server{Handler: withCaller(mux), ReadHeaderTimeout: time.Minute, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0)}
 	v.loops.Go(func() { <-ctx.Done(); _ = api.Close() })
 	v.loops.Go(func() {
@@ -179,7 +181,7 @@ func withCaller(h http.Handler) http.Handler {
 }
 
 func (t catalogService) FollowCatalog(
-	ctx context.Context, s *connect.BidiStream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse],
+	ctx context.Context, s *connect.BidiStream[peerv1.FollowCatalogRequest, peerv1.FollowCatalogResponse],
 ) error {
 	return t.view.Serve(ctx, ctx.Value(callerKey{}).(string), s, s)
 }

@@ -24,114 +24,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type SignAppCertificateRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The ID of the instance's machine record.
-	MachineId string `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
-	// An ECDSA P-256 key, as DER-encoded SubjectPublicKeyInfo.
-	PublicKey     []byte `protobuf:"bytes,2,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SignAppCertificateRequest) Reset() {
-	*x = SignAppCertificateRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SignAppCertificateRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SignAppCertificateRequest) ProtoMessage() {}
-
-func (x *SignAppCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SignAppCertificateRequest.ProtoReflect.Descriptor instead.
-func (*SignAppCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *SignAppCertificateRequest) GetMachineId() string {
-	if x != nil {
-		return x.MachineId
-	}
-	return ""
-}
-
-func (x *SignAppCertificateRequest) GetPublicKey() []byte {
-	if x != nil {
-		return x.PublicKey
-	}
-	return nil
-}
-
-type SignAppCertificateResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The instance's certificate, DER-encoded.
-	Certificate []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	// The certificate of the app CA, DER-encoded.
-	CaCertificate []byte `protobuf:"bytes,2,opt,name=ca_certificate,json=caCertificate,proto3" json:"ca_certificate,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SignAppCertificateResponse) Reset() {
-	*x = SignAppCertificateResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SignAppCertificateResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SignAppCertificateResponse) ProtoMessage() {}
-
-func (x *SignAppCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SignAppCertificateResponse.ProtoReflect.Descriptor instead.
-func (*SignAppCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *SignAppCertificateResponse) GetCertificate() []byte {
-	if x != nil {
-		return x.Certificate
-	}
-	return nil
-}
-
-func (x *SignAppCertificateResponse) GetCaCertificate() []byte {
-	if x != nil {
-		return x.CaCertificate
-	}
-	return nil
-}
-
 type AppView struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	App       *App                   `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
@@ -154,7 +46,7 @@ type AppView struct {
 
 func (x *AppView) Reset() {
 	*x = AppView{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[2]
+	mi := &file_argon_v1_app_service_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -166,7 +58,7 @@ func (x *AppView) String() string {
 func (*AppView) ProtoMessage() {}
 
 func (x *AppView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[2]
+	mi := &file_argon_v1_app_service_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -179,7 +71,7 @@ func (x *AppView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppView.ProtoReflect.Descriptor instead.
 func (*AppView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *AppView) GetApp() *App {
@@ -259,7 +151,7 @@ type CreateAppRequest struct {
 
 func (x *CreateAppRequest) Reset() {
 	*x = CreateAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[3]
+	mi := &file_argon_v1_app_service_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -271,7 +163,7 @@ func (x *CreateAppRequest) String() string {
 func (*CreateAppRequest) ProtoMessage() {}
 
 func (x *CreateAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[3]
+	mi := &file_argon_v1_app_service_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -284,7 +176,7 @@ func (x *CreateAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAppRequest.ProtoReflect.Descriptor instead.
 func (*CreateAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *CreateAppRequest) GetName() string {
@@ -326,7 +218,7 @@ type CreateAppResponse struct {
 
 func (x *CreateAppResponse) Reset() {
 	*x = CreateAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[4]
+	mi := &file_argon_v1_app_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -338,7 +230,7 @@ func (x *CreateAppResponse) String() string {
 func (*CreateAppResponse) ProtoMessage() {}
 
 func (x *CreateAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[4]
+	mi := &file_argon_v1_app_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -351,7 +243,7 @@ func (x *CreateAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAppResponse.ProtoReflect.Descriptor instead.
 func (*CreateAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *CreateAppResponse) GetApp() *AppView {
@@ -382,7 +274,7 @@ type ListAppsRequest struct {
 
 func (x *ListAppsRequest) Reset() {
 	*x = ListAppsRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[5]
+	mi := &file_argon_v1_app_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -394,7 +286,7 @@ func (x *ListAppsRequest) String() string {
 func (*ListAppsRequest) ProtoMessage() {}
 
 func (x *ListAppsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[5]
+	mi := &file_argon_v1_app_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -407,7 +299,7 @@ func (x *ListAppsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAppsRequest.ProtoReflect.Descriptor instead.
 func (*ListAppsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ListAppsRequest) GetPageSize() uint32 {
@@ -442,7 +334,7 @@ type ListAppsResponse struct {
 
 func (x *ListAppsResponse) Reset() {
 	*x = ListAppsResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[6]
+	mi := &file_argon_v1_app_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -454,7 +346,7 @@ func (x *ListAppsResponse) String() string {
 func (*ListAppsResponse) ProtoMessage() {}
 
 func (x *ListAppsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[6]
+	mi := &file_argon_v1_app_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -467,7 +359,7 @@ func (x *ListAppsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAppsResponse.ProtoReflect.Descriptor instead.
 func (*ListAppsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ListAppsResponse) GetApps() []*AppView {
@@ -493,7 +385,7 @@ type GetAppRequest struct {
 
 func (x *GetAppRequest) Reset() {
 	*x = GetAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[7]
+	mi := &file_argon_v1_app_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -505,7 +397,7 @@ func (x *GetAppRequest) String() string {
 func (*GetAppRequest) ProtoMessage() {}
 
 func (x *GetAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[7]
+	mi := &file_argon_v1_app_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -518,7 +410,7 @@ func (x *GetAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAppRequest.ProtoReflect.Descriptor instead.
 func (*GetAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetAppRequest) GetName() string {
@@ -537,7 +429,7 @@ type GetAppResponse struct {
 
 func (x *GetAppResponse) Reset() {
 	*x = GetAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[8]
+	mi := &file_argon_v1_app_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -549,7 +441,7 @@ func (x *GetAppResponse) String() string {
 func (*GetAppResponse) ProtoMessage() {}
 
 func (x *GetAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[8]
+	mi := &file_argon_v1_app_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -562,7 +454,7 @@ func (x *GetAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAppResponse.ProtoReflect.Descriptor instead.
 func (*GetAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetAppResponse) GetApp() *AppView {
@@ -581,7 +473,7 @@ type WatchAppRequest struct {
 
 func (x *WatchAppRequest) Reset() {
 	*x = WatchAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[9]
+	mi := &file_argon_v1_app_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -593,7 +485,7 @@ func (x *WatchAppRequest) String() string {
 func (*WatchAppRequest) ProtoMessage() {}
 
 func (x *WatchAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[9]
+	mi := &file_argon_v1_app_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -606,7 +498,7 @@ func (x *WatchAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchAppRequest.ProtoReflect.Descriptor instead.
 func (*WatchAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *WatchAppRequest) GetName() string {
@@ -625,7 +517,7 @@ type WatchAppResponse struct {
 
 func (x *WatchAppResponse) Reset() {
 	*x = WatchAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[10]
+	mi := &file_argon_v1_app_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -637,7 +529,7 @@ func (x *WatchAppResponse) String() string {
 func (*WatchAppResponse) ProtoMessage() {}
 
 func (x *WatchAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[10]
+	mi := &file_argon_v1_app_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -650,7 +542,7 @@ func (x *WatchAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchAppResponse.ProtoReflect.Descriptor instead.
 func (*WatchAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *WatchAppResponse) GetApp() *AppView {
@@ -680,7 +572,7 @@ type SetAppRequest struct {
 
 func (x *SetAppRequest) Reset() {
 	*x = SetAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[11]
+	mi := &file_argon_v1_app_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -692,7 +584,7 @@ func (x *SetAppRequest) String() string {
 func (*SetAppRequest) ProtoMessage() {}
 
 func (x *SetAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[11]
+	mi := &file_argon_v1_app_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -705,7 +597,7 @@ func (x *SetAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAppRequest.ProtoReflect.Descriptor instead.
 func (*SetAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SetAppRequest) GetName() string {
@@ -761,7 +653,7 @@ type SetAppResponse struct {
 
 func (x *SetAppResponse) Reset() {
 	*x = SetAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[12]
+	mi := &file_argon_v1_app_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -773,7 +665,7 @@ func (x *SetAppResponse) String() string {
 func (*SetAppResponse) ProtoMessage() {}
 
 func (x *SetAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[12]
+	mi := &file_argon_v1_app_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -786,7 +678,7 @@ func (x *SetAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAppResponse.ProtoReflect.Descriptor instead.
 func (*SetAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SetAppResponse) GetApp() *AppView {
@@ -816,7 +708,7 @@ type RollBackAppRequest struct {
 
 func (x *RollBackAppRequest) Reset() {
 	*x = RollBackAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[13]
+	mi := &file_argon_v1_app_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -828,7 +720,7 @@ func (x *RollBackAppRequest) String() string {
 func (*RollBackAppRequest) ProtoMessage() {}
 
 func (x *RollBackAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[13]
+	mi := &file_argon_v1_app_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -841,7 +733,7 @@ func (x *RollBackAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollBackAppRequest.ProtoReflect.Descriptor instead.
 func (*RollBackAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RollBackAppRequest) GetName() string {
@@ -874,7 +766,7 @@ type RollBackAppResponse struct {
 
 func (x *RollBackAppResponse) Reset() {
 	*x = RollBackAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[14]
+	mi := &file_argon_v1_app_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +778,7 @@ func (x *RollBackAppResponse) String() string {
 func (*RollBackAppResponse) ProtoMessage() {}
 
 func (x *RollBackAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[14]
+	mi := &file_argon_v1_app_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +791,7 @@ func (x *RollBackAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollBackAppResponse.ProtoReflect.Descriptor instead.
 func (*RollBackAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RollBackAppResponse) GetApp() *AppView {
@@ -920,7 +812,7 @@ type StartAppRequest struct {
 
 func (x *StartAppRequest) Reset() {
 	*x = StartAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[15]
+	mi := &file_argon_v1_app_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -932,7 +824,7 @@ func (x *StartAppRequest) String() string {
 func (*StartAppRequest) ProtoMessage() {}
 
 func (x *StartAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[15]
+	mi := &file_argon_v1_app_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -945,7 +837,7 @@ func (x *StartAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartAppRequest.ProtoReflect.Descriptor instead.
 func (*StartAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StartAppRequest) GetName() string {
@@ -971,7 +863,7 @@ type StartAppResponse struct {
 
 func (x *StartAppResponse) Reset() {
 	*x = StartAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[16]
+	mi := &file_argon_v1_app_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -983,7 +875,7 @@ func (x *StartAppResponse) String() string {
 func (*StartAppResponse) ProtoMessage() {}
 
 func (x *StartAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[16]
+	mi := &file_argon_v1_app_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -996,7 +888,7 @@ func (x *StartAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartAppResponse.ProtoReflect.Descriptor instead.
 func (*StartAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StartAppResponse) GetApp() *AppView {
@@ -1017,7 +909,7 @@ type StopAppRequest struct {
 
 func (x *StopAppRequest) Reset() {
 	*x = StopAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[17]
+	mi := &file_argon_v1_app_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1029,7 +921,7 @@ func (x *StopAppRequest) String() string {
 func (*StopAppRequest) ProtoMessage() {}
 
 func (x *StopAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[17]
+	mi := &file_argon_v1_app_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1042,7 +934,7 @@ func (x *StopAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopAppRequest.ProtoReflect.Descriptor instead.
 func (*StopAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StopAppRequest) GetName() string {
@@ -1068,7 +960,7 @@ type StopAppResponse struct {
 
 func (x *StopAppResponse) Reset() {
 	*x = StopAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[18]
+	mi := &file_argon_v1_app_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1080,7 +972,7 @@ func (x *StopAppResponse) String() string {
 func (*StopAppResponse) ProtoMessage() {}
 
 func (x *StopAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[18]
+	mi := &file_argon_v1_app_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1093,7 +985,7 @@ func (x *StopAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopAppResponse.ProtoReflect.Descriptor instead.
 func (*StopAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StopAppResponse) GetApp() *AppView {
@@ -1114,7 +1006,7 @@ type RestartAppRequest struct {
 
 func (x *RestartAppRequest) Reset() {
 	*x = RestartAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[19]
+	mi := &file_argon_v1_app_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1126,7 +1018,7 @@ func (x *RestartAppRequest) String() string {
 func (*RestartAppRequest) ProtoMessage() {}
 
 func (x *RestartAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[19]
+	mi := &file_argon_v1_app_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1139,7 +1031,7 @@ func (x *RestartAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartAppRequest.ProtoReflect.Descriptor instead.
 func (*RestartAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RestartAppRequest) GetName() string {
@@ -1165,7 +1057,7 @@ type RestartAppResponse struct {
 
 func (x *RestartAppResponse) Reset() {
 	*x = RestartAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[20]
+	mi := &file_argon_v1_app_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1177,7 +1069,7 @@ func (x *RestartAppResponse) String() string {
 func (*RestartAppResponse) ProtoMessage() {}
 
 func (x *RestartAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[20]
+	mi := &file_argon_v1_app_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1190,7 +1082,7 @@ func (x *RestartAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartAppResponse.ProtoReflect.Descriptor instead.
 func (*RestartAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RestartAppResponse) GetApp() *AppView {
@@ -1219,7 +1111,7 @@ type RemoveAppRequest struct {
 
 func (x *RemoveAppRequest) Reset() {
 	*x = RemoveAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[21]
+	mi := &file_argon_v1_app_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1123,7 @@ func (x *RemoveAppRequest) String() string {
 func (*RemoveAppRequest) ProtoMessage() {}
 
 func (x *RemoveAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[21]
+	mi := &file_argon_v1_app_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1136,7 @@ func (x *RemoveAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAppRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RemoveAppRequest) GetName() string {
@@ -1292,7 +1184,7 @@ type RemoveAppResponse struct {
 
 func (x *RemoveAppResponse) Reset() {
 	*x = RemoveAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[22]
+	mi := &file_argon_v1_app_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1304,7 +1196,7 @@ func (x *RemoveAppResponse) String() string {
 func (*RemoveAppResponse) ProtoMessage() {}
 
 func (x *RemoveAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[22]
+	mi := &file_argon_v1_app_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1317,7 +1209,7 @@ func (x *RemoveAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAppResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RemoveAppResponse) GetKeptVolumes() []string {
@@ -1350,7 +1242,7 @@ type ReadAppLogRequest struct {
 
 func (x *ReadAppLogRequest) Reset() {
 	*x = ReadAppLogRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[23]
+	mi := &file_argon_v1_app_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1362,7 +1254,7 @@ func (x *ReadAppLogRequest) String() string {
 func (*ReadAppLogRequest) ProtoMessage() {}
 
 func (x *ReadAppLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[23]
+	mi := &file_argon_v1_app_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1375,7 +1267,7 @@ func (x *ReadAppLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAppLogRequest.ProtoReflect.Descriptor instead.
 func (*ReadAppLogRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReadAppLogRequest) GetName() string {
@@ -1443,7 +1335,7 @@ type ReadAppLogResponse struct {
 
 func (x *ReadAppLogResponse) Reset() {
 	*x = ReadAppLogResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[24]
+	mi := &file_argon_v1_app_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1455,7 +1347,7 @@ func (x *ReadAppLogResponse) String() string {
 func (*ReadAppLogResponse) ProtoMessage() {}
 
 func (x *ReadAppLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[24]
+	mi := &file_argon_v1_app_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1468,7 +1360,7 @@ func (x *ReadAppLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAppLogResponse.ProtoReflect.Descriptor instead.
 func (*ReadAppLogResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReadAppLogResponse) GetInstance() uint32 {
@@ -1521,7 +1413,7 @@ type ExecInAppRequest struct {
 
 func (x *ExecInAppRequest) Reset() {
 	*x = ExecInAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[25]
+	mi := &file_argon_v1_app_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1533,7 +1425,7 @@ func (x *ExecInAppRequest) String() string {
 func (*ExecInAppRequest) ProtoMessage() {}
 
 func (x *ExecInAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[25]
+	mi := &file_argon_v1_app_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1546,7 +1438,7 @@ func (x *ExecInAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecInAppRequest.ProtoReflect.Descriptor instead.
 func (*ExecInAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ExecInAppRequest) GetStart() *ExecInAppRequest_Start {
@@ -1597,7 +1489,7 @@ type ExecInAppResponse struct {
 
 func (x *ExecInAppResponse) Reset() {
 	*x = ExecInAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[26]
+	mi := &file_argon_v1_app_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1609,7 +1501,7 @@ func (x *ExecInAppResponse) String() string {
 func (*ExecInAppResponse) ProtoMessage() {}
 
 func (x *ExecInAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[26]
+	mi := &file_argon_v1_app_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1622,7 +1514,7 @@ func (x *ExecInAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecInAppResponse.ProtoReflect.Descriptor instead.
 func (*ExecInAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ExecInAppResponse) GetOutput() []byte {
@@ -1673,7 +1565,7 @@ type CreateBusRequest struct {
 
 func (x *CreateBusRequest) Reset() {
 	*x = CreateBusRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[27]
+	mi := &file_argon_v1_app_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1685,7 +1577,7 @@ func (x *CreateBusRequest) String() string {
 func (*CreateBusRequest) ProtoMessage() {}
 
 func (x *CreateBusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[27]
+	mi := &file_argon_v1_app_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1698,7 +1590,7 @@ func (x *CreateBusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBusRequest.ProtoReflect.Descriptor instead.
 func (*CreateBusRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CreateBusRequest) GetName() string {
@@ -1752,7 +1644,7 @@ type CreateBusResponse struct {
 
 func (x *CreateBusResponse) Reset() {
 	*x = CreateBusResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[28]
+	mi := &file_argon_v1_app_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1764,7 +1656,7 @@ func (x *CreateBusResponse) String() string {
 func (*CreateBusResponse) ProtoMessage() {}
 
 func (x *CreateBusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[28]
+	mi := &file_argon_v1_app_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1777,7 +1669,7 @@ func (x *CreateBusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBusResponse.ProtoReflect.Descriptor instead.
 func (*CreateBusResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CreateBusResponse) GetApp() *AppView {
@@ -1812,7 +1704,7 @@ type ExecInAppRequest_Start struct {
 
 func (x *ExecInAppRequest_Start) Reset() {
 	*x = ExecInAppRequest_Start{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[32]
+	mi := &file_argon_v1_app_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1824,7 +1716,7 @@ func (x *ExecInAppRequest_Start) String() string {
 func (*ExecInAppRequest_Start) ProtoMessage() {}
 
 func (x *ExecInAppRequest_Start) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[32]
+	mi := &file_argon_v1_app_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1837,7 +1729,7 @@ func (x *ExecInAppRequest_Start) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecInAppRequest_Start.ProtoReflect.Descriptor instead.
 func (*ExecInAppRequest_Start) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{25, 0}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{23, 0}
 }
 
 func (x *ExecInAppRequest_Start) GetName() string {
@@ -1907,15 +1799,7 @@ var File_argon_v1_app_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1aargon/v1/app_service.proto\x12\bargon.v1\x1a\x1eargon/v1/machine_service.proto\x1a\x19argon/v1/permission.proto\x1a\x12argon/v1/app.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"Y\n" +
-	"\x19SignAppCertificateRequest\x12\x1d\n" +
-	"\n" +
-	"machine_id\x18\x01 \x01(\tR\tmachineId\x12\x1d\n" +
-	"\n" +
-	"public_key\x18\x02 \x01(\fR\tpublicKey\"e\n" +
-	"\x1aSignAppCertificateResponse\x12 \n" +
-	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12%\n" +
-	"\x0eca_certificate\x18\x02 \x01(\fR\rcaCertificate\"\xc3\x02\n" +
+	"\x1aargon/v1/app_service.proto\x12\bargon.v1\x1a\x1eargon/v1/machine_service.proto\x1a\x19argon/v1/permission.proto\x1a\x12argon/v1/app.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc3\x02\n" +
 	"\aAppView\x12\x1f\n" +
 	"\x03app\x18\x01 \x01(\v2\r.argon.v1.AppR\x03app\x123\n" +
 	"\tinstances\x18\x02 \x03(\v2\x15.argon.v1.MachineViewR\tinstances\x12\x18\n" +
@@ -2047,8 +1931,7 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\fmemory_bytes\x18\x05 \x01(\x04R\vmemoryBytes\x12\x12\n" +
 	"\x04zone\x18\x06 \x01(\tR\x04zone\"8\n" +
 	"\x11CreateBusResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app2\x87\n" +
-	"\n" +
+	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app2\x84\t\n" +
 	"\n" +
 	"AppService\x12W\n" +
 	"\tCreateApp\x12\x1a.argon.v1.CreateAppRequest\x1a\x1b.argon.v1.CreateAppResponse\"\x11\x8a\xb5\x18\r\n" +
@@ -2076,10 +1959,7 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"ReadAppLog\x12\x1b.argon.v1.ReadAppLogRequest\x1a\x1c.argon.v1.ReadAppLogResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\x03app\x10\x02\x18\x018\x01@\x020\x01\x12[\n" +
 	"\tExecInApp\x12\x1a.argon.v1.ExecInAppRequest\x1a\x1b.argon.v1.ExecInAppResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\x03app\x10\x04\x18\x018\x01@\x03(\x010\x01\x12\x80\x01\n" +
-	"\x12SignAppCertificate\x12#.argon.v1.SignAppCertificateRequest\x1a$.argon.v1.SignAppCertificateResponse\"\x1f\x8a\xb5\x18\x1b\n" +
-	"\amachine\x10\x03\x18\x03 \x022\n" +
-	"machine_id\x12W\n" +
+	"\x03app\x10\x04\x18\x018\x01@\x03(\x010\x01\x12W\n" +
 	"\tCreateBus\x12\x1a.argon.v1.CreateBusRequest\x1a\x1b.argon.v1.CreateBusResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\x03app\x10\x06\x18\x018\x02@\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
@@ -2095,99 +1975,95 @@ func file_argon_v1_app_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_app_service_proto_rawDescData
 }
 
-var file_argon_v1_app_service_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_argon_v1_app_service_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_argon_v1_app_service_proto_goTypes = []any{
-	(*SignAppCertificateRequest)(nil),  // 0: argon.v1.SignAppCertificateRequest
-	(*SignAppCertificateResponse)(nil), // 1: argon.v1.SignAppCertificateResponse
-	(*AppView)(nil),                    // 2: argon.v1.AppView
-	(*CreateAppRequest)(nil),           // 3: argon.v1.CreateAppRequest
-	(*CreateAppResponse)(nil),          // 4: argon.v1.CreateAppResponse
-	(*ListAppsRequest)(nil),            // 5: argon.v1.ListAppsRequest
-	(*ListAppsResponse)(nil),           // 6: argon.v1.ListAppsResponse
-	(*GetAppRequest)(nil),              // 7: argon.v1.GetAppRequest
-	(*GetAppResponse)(nil),             // 8: argon.v1.GetAppResponse
-	(*WatchAppRequest)(nil),            // 9: argon.v1.WatchAppRequest
-	(*WatchAppResponse)(nil),           // 10: argon.v1.WatchAppResponse
-	(*SetAppRequest)(nil),              // 11: argon.v1.SetAppRequest
-	(*SetAppResponse)(nil),             // 12: argon.v1.SetAppResponse
-	(*RollBackAppRequest)(nil),         // 13: argon.v1.RollBackAppRequest
-	(*RollBackAppResponse)(nil),        // 14: argon.v1.RollBackAppResponse
-	(*StartAppRequest)(nil),            // 15: argon.v1.StartAppRequest
-	(*StartAppResponse)(nil),           // 16: argon.v1.StartAppResponse
-	(*StopAppRequest)(nil),             // 17: argon.v1.StopAppRequest
-	(*StopAppResponse)(nil),            // 18: argon.v1.StopAppResponse
-	(*RestartAppRequest)(nil),          // 19: argon.v1.RestartAppRequest
-	(*RestartAppResponse)(nil),         // 20: argon.v1.RestartAppResponse
-	(*RemoveAppRequest)(nil),           // 21: argon.v1.RemoveAppRequest
-	(*RemoveAppResponse)(nil),          // 22: argon.v1.RemoveAppResponse
-	(*ReadAppLogRequest)(nil),          // 23: argon.v1.ReadAppLogRequest
-	(*ReadAppLogResponse)(nil),         // 24: argon.v1.ReadAppLogResponse
-	(*ExecInAppRequest)(nil),           // 25: argon.v1.ExecInAppRequest
-	(*ExecInAppResponse)(nil),          // 26: argon.v1.ExecInAppResponse
-	(*CreateBusRequest)(nil),           // 27: argon.v1.CreateBusRequest
-	(*CreateBusResponse)(nil),          // 28: argon.v1.CreateBusResponse
-	nil,                                // 29: argon.v1.CreateAppRequest.LabelsEntry
-	nil,                                // 30: argon.v1.SetAppRequest.LabelsEntry
-	nil,                                // 31: argon.v1.ReadAppLogRequest.InstanceSinceEntry
-	(*ExecInAppRequest_Start)(nil),     // 32: argon.v1.ExecInAppRequest.Start
-	(*App)(nil),                        // 33: argon.v1.App
-	(*MachineView)(nil),                // 34: argon.v1.MachineView
-	(*timestamppb.Timestamp)(nil),      // 35: google.protobuf.Timestamp
-	(*AppSpec)(nil),                    // 36: argon.v1.AppSpec
+	(*AppView)(nil),                // 0: argon.v1.AppView
+	(*CreateAppRequest)(nil),       // 1: argon.v1.CreateAppRequest
+	(*CreateAppResponse)(nil),      // 2: argon.v1.CreateAppResponse
+	(*ListAppsRequest)(nil),        // 3: argon.v1.ListAppsRequest
+	(*ListAppsResponse)(nil),       // 4: argon.v1.ListAppsResponse
+	(*GetAppRequest)(nil),          // 5: argon.v1.GetAppRequest
+	(*GetAppResponse)(nil),         // 6: argon.v1.GetAppResponse
+	(*WatchAppRequest)(nil),        // 7: argon.v1.WatchAppRequest
+	(*WatchAppResponse)(nil),       // 8: argon.v1.WatchAppResponse
+	(*SetAppRequest)(nil),          // 9: argon.v1.SetAppRequest
+	(*SetAppResponse)(nil),         // 10: argon.v1.SetAppResponse
+	(*RollBackAppRequest)(nil),     // 11: argon.v1.RollBackAppRequest
+	(*RollBackAppResponse)(nil),    // 12: argon.v1.RollBackAppResponse
+	(*StartAppRequest)(nil),        // 13: argon.v1.StartAppRequest
+	(*StartAppResponse)(nil),       // 14: argon.v1.StartAppResponse
+	(*StopAppRequest)(nil),         // 15: argon.v1.StopAppRequest
+	(*StopAppResponse)(nil),        // 16: argon.v1.StopAppResponse
+	(*RestartAppRequest)(nil),      // 17: argon.v1.RestartAppRequest
+	(*RestartAppResponse)(nil),     // 18: argon.v1.RestartAppResponse
+	(*RemoveAppRequest)(nil),       // 19: argon.v1.RemoveAppRequest
+	(*RemoveAppResponse)(nil),      // 20: argon.v1.RemoveAppResponse
+	(*ReadAppLogRequest)(nil),      // 21: argon.v1.ReadAppLogRequest
+	(*ReadAppLogResponse)(nil),     // 22: argon.v1.ReadAppLogResponse
+	(*ExecInAppRequest)(nil),       // 23: argon.v1.ExecInAppRequest
+	(*ExecInAppResponse)(nil),      // 24: argon.v1.ExecInAppResponse
+	(*CreateBusRequest)(nil),       // 25: argon.v1.CreateBusRequest
+	(*CreateBusResponse)(nil),      // 26: argon.v1.CreateBusResponse
+	nil,                            // 27: argon.v1.CreateAppRequest.LabelsEntry
+	nil,                            // 28: argon.v1.SetAppRequest.LabelsEntry
+	nil,                            // 29: argon.v1.ReadAppLogRequest.InstanceSinceEntry
+	(*ExecInAppRequest_Start)(nil), // 30: argon.v1.ExecInAppRequest.Start
+	(*App)(nil),                    // 31: argon.v1.App
+	(*MachineView)(nil),            // 32: argon.v1.MachineView
+	(*timestamppb.Timestamp)(nil),  // 33: google.protobuf.Timestamp
+	(*AppSpec)(nil),                // 34: argon.v1.AppSpec
 }
 var file_argon_v1_app_service_proto_depIdxs = []int32{
-	33, // 0: argon.v1.AppView.app:type_name -> argon.v1.App
-	34, // 1: argon.v1.AppView.instances:type_name -> argon.v1.MachineView
-	35, // 2: argon.v1.AppView.next_run:type_name -> google.protobuf.Timestamp
-	36, // 3: argon.v1.CreateAppRequest.spec:type_name -> argon.v1.AppSpec
-	29, // 4: argon.v1.CreateAppRequest.labels:type_name -> argon.v1.CreateAppRequest.LabelsEntry
-	2,  // 5: argon.v1.CreateAppResponse.app:type_name -> argon.v1.AppView
-	2,  // 6: argon.v1.ListAppsResponse.apps:type_name -> argon.v1.AppView
-	2,  // 7: argon.v1.GetAppResponse.app:type_name -> argon.v1.AppView
-	2,  // 8: argon.v1.WatchAppResponse.app:type_name -> argon.v1.AppView
-	36, // 9: argon.v1.SetAppRequest.spec:type_name -> argon.v1.AppSpec
-	30, // 10: argon.v1.SetAppRequest.labels:type_name -> argon.v1.SetAppRequest.LabelsEntry
-	2,  // 11: argon.v1.SetAppResponse.app:type_name -> argon.v1.AppView
-	2,  // 12: argon.v1.RollBackAppResponse.app:type_name -> argon.v1.AppView
-	2,  // 13: argon.v1.StartAppResponse.app:type_name -> argon.v1.AppView
-	2,  // 14: argon.v1.StopAppResponse.app:type_name -> argon.v1.AppView
-	2,  // 15: argon.v1.RestartAppResponse.app:type_name -> argon.v1.AppView
-	35, // 16: argon.v1.ReadAppLogRequest.since:type_name -> google.protobuf.Timestamp
-	31, // 17: argon.v1.ReadAppLogRequest.instance_since:type_name -> argon.v1.ReadAppLogRequest.InstanceSinceEntry
-	35, // 18: argon.v1.ReadAppLogResponse.time:type_name -> google.protobuf.Timestamp
-	32, // 19: argon.v1.ExecInAppRequest.start:type_name -> argon.v1.ExecInAppRequest.Start
-	2,  // 20: argon.v1.CreateBusResponse.app:type_name -> argon.v1.AppView
-	35, // 21: argon.v1.ReadAppLogRequest.InstanceSinceEntry.value:type_name -> google.protobuf.Timestamp
-	3,  // 22: argon.v1.AppService.CreateApp:input_type -> argon.v1.CreateAppRequest
-	5,  // 23: argon.v1.AppService.ListApps:input_type -> argon.v1.ListAppsRequest
-	7,  // 24: argon.v1.AppService.GetApp:input_type -> argon.v1.GetAppRequest
-	9,  // 25: argon.v1.AppService.WatchApp:input_type -> argon.v1.WatchAppRequest
-	11, // 26: argon.v1.AppService.SetApp:input_type -> argon.v1.SetAppRequest
-	13, // 27: argon.v1.AppService.RollBackApp:input_type -> argon.v1.RollBackAppRequest
-	15, // 28: argon.v1.AppService.StartApp:input_type -> argon.v1.StartAppRequest
-	17, // 29: argon.v1.AppService.StopApp:input_type -> argon.v1.StopAppRequest
-	19, // 30: argon.v1.AppService.RestartApp:input_type -> argon.v1.RestartAppRequest
-	21, // 31: argon.v1.AppService.RemoveApp:input_type -> argon.v1.RemoveAppRequest
-	23, // 32: argon.v1.AppService.ReadAppLog:input_type -> argon.v1.ReadAppLogRequest
-	25, // 33: argon.v1.AppService.ExecInApp:input_type -> argon.v1.ExecInAppRequest
-	0,  // 34: argon.v1.AppService.SignAppCertificate:input_type -> argon.v1.SignAppCertificateRequest
-	27, // 35: argon.v1.AppService.CreateBus:input_type -> argon.v1.CreateBusRequest
-	4,  // 36: argon.v1.AppService.CreateApp:output_type -> argon.v1.CreateAppResponse
-	6,  // 37: argon.v1.AppService.ListApps:output_type -> argon.v1.ListAppsResponse
-	8,  // 38: argon.v1.AppService.GetApp:output_type -> argon.v1.GetAppResponse
-	10, // 39: argon.v1.AppService.WatchApp:output_type -> argon.v1.WatchAppResponse
-	12, // 40: argon.v1.AppService.SetApp:output_type -> argon.v1.SetAppResponse
-	14, // 41: argon.v1.AppService.RollBackApp:output_type -> argon.v1.RollBackAppResponse
-	16, // 42: argon.v1.AppService.StartApp:output_type -> argon.v1.StartAppResponse
-	18, // 43: argon.v1.AppService.StopApp:output_type -> argon.v1.StopAppResponse
-	20, // 44: argon.v1.AppService.RestartApp:output_type -> argon.v1.RestartAppResponse
-	22, // 45: argon.v1.AppService.RemoveApp:output_type -> argon.v1.RemoveAppResponse
-	24, // 46: argon.v1.AppService.ReadAppLog:output_type -> argon.v1.ReadAppLogResponse
-	26, // 47: argon.v1.AppService.ExecInApp:output_type -> argon.v1.ExecInAppResponse
-	1,  // 48: argon.v1.AppService.SignAppCertificate:output_type -> argon.v1.SignAppCertificateResponse
-	28, // 49: argon.v1.AppService.CreateBus:output_type -> argon.v1.CreateBusResponse
-	36, // [36:50] is the sub-list for method output_type
-	22, // [22:36] is the sub-list for method input_type
+	31, // 0: argon.v1.AppView.app:type_name -> argon.v1.App
+	32, // 1: argon.v1.AppView.instances:type_name -> argon.v1.MachineView
+	33, // 2: argon.v1.AppView.next_run:type_name -> google.protobuf.Timestamp
+	34, // 3: argon.v1.CreateAppRequest.spec:type_name -> argon.v1.AppSpec
+	27, // 4: argon.v1.CreateAppRequest.labels:type_name -> argon.v1.CreateAppRequest.LabelsEntry
+	0,  // 5: argon.v1.CreateAppResponse.app:type_name -> argon.v1.AppView
+	0,  // 6: argon.v1.ListAppsResponse.apps:type_name -> argon.v1.AppView
+	0,  // 7: argon.v1.GetAppResponse.app:type_name -> argon.v1.AppView
+	0,  // 8: argon.v1.WatchAppResponse.app:type_name -> argon.v1.AppView
+	34, // 9: argon.v1.SetAppRequest.spec:type_name -> argon.v1.AppSpec
+	28, // 10: argon.v1.SetAppRequest.labels:type_name -> argon.v1.SetAppRequest.LabelsEntry
+	0,  // 11: argon.v1.SetAppResponse.app:type_name -> argon.v1.AppView
+	0,  // 12: argon.v1.RollBackAppResponse.app:type_name -> argon.v1.AppView
+	0,  // 13: argon.v1.StartAppResponse.app:type_name -> argon.v1.AppView
+	0,  // 14: argon.v1.StopAppResponse.app:type_name -> argon.v1.AppView
+	0,  // 15: argon.v1.RestartAppResponse.app:type_name -> argon.v1.AppView
+	33, // 16: argon.v1.ReadAppLogRequest.since:type_name -> google.protobuf.Timestamp
+	29, // 17: argon.v1.ReadAppLogRequest.instance_since:type_name -> argon.v1.ReadAppLogRequest.InstanceSinceEntry
+	33, // 18: argon.v1.ReadAppLogResponse.time:type_name -> google.protobuf.Timestamp
+	30, // 19: argon.v1.ExecInAppRequest.start:type_name -> argon.v1.ExecInAppRequest.Start
+	0,  // 20: argon.v1.CreateBusResponse.app:type_name -> argon.v1.AppView
+	33, // 21: argon.v1.ReadAppLogRequest.InstanceSinceEntry.value:type_name -> google.protobuf.Timestamp
+	1,  // 22: argon.v1.AppService.CreateApp:input_type -> argon.v1.CreateAppRequest
+	3,  // 23: argon.v1.AppService.ListApps:input_type -> argon.v1.ListAppsRequest
+	5,  // 24: argon.v1.AppService.GetApp:input_type -> argon.v1.GetAppRequest
+	7,  // 25: argon.v1.AppService.WatchApp:input_type -> argon.v1.WatchAppRequest
+	9,  // 26: argon.v1.AppService.SetApp:input_type -> argon.v1.SetAppRequest
+	11, // 27: argon.v1.AppService.RollBackApp:input_type -> argon.v1.RollBackAppRequest
+	13, // 28: argon.v1.AppService.StartApp:input_type -> argon.v1.StartAppRequest
+	15, // 29: argon.v1.AppService.StopApp:input_type -> argon.v1.StopAppRequest
+	17, // 30: argon.v1.AppService.RestartApp:input_type -> argon.v1.RestartAppRequest
+	19, // 31: argon.v1.AppService.RemoveApp:input_type -> argon.v1.RemoveAppRequest
+	21, // 32: argon.v1.AppService.ReadAppLog:input_type -> argon.v1.ReadAppLogRequest
+	23, // 33: argon.v1.AppService.ExecInApp:input_type -> argon.v1.ExecInAppRequest
+	25, // 34: argon.v1.AppService.CreateBus:input_type -> argon.v1.CreateBusRequest
+	2,  // 35: argon.v1.AppService.CreateApp:output_type -> argon.v1.CreateAppResponse
+	4,  // 36: argon.v1.AppService.ListApps:output_type -> argon.v1.ListAppsResponse
+	6,  // 37: argon.v1.AppService.GetApp:output_type -> argon.v1.GetAppResponse
+	8,  // 38: argon.v1.AppService.WatchApp:output_type -> argon.v1.WatchAppResponse
+	10, // 39: argon.v1.AppService.SetApp:output_type -> argon.v1.SetAppResponse
+	12, // 40: argon.v1.AppService.RollBackApp:output_type -> argon.v1.RollBackAppResponse
+	14, // 41: argon.v1.AppService.StartApp:output_type -> argon.v1.StartAppResponse
+	16, // 42: argon.v1.AppService.StopApp:output_type -> argon.v1.StopAppResponse
+	18, // 43: argon.v1.AppService.RestartApp:output_type -> argon.v1.RestartAppResponse
+	20, // 44: argon.v1.AppService.RemoveApp:output_type -> argon.v1.RemoveAppResponse
+	22, // 45: argon.v1.AppService.ReadAppLog:output_type -> argon.v1.ReadAppLogResponse
+	24, // 46: argon.v1.AppService.ExecInApp:output_type -> argon.v1.ExecInAppResponse
+	26, // 47: argon.v1.AppService.CreateBus:output_type -> argon.v1.CreateBusResponse
+	35, // [35:48] is the sub-list for method output_type
+	22, // [22:35] is the sub-list for method input_type
 	22, // [22:22] is the sub-list for extension type_name
 	22, // [22:22] is the sub-list for extension extendee
 	0,  // [0:22] is the sub-list for field type_name
@@ -2201,14 +2077,14 @@ func file_argon_v1_app_service_proto_init() {
 	file_argon_v1_machine_service_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_app_proto_init()
-	file_argon_v1_app_service_proto_msgTypes[11].OneofWrappers = []any{}
+	file_argon_v1_app_service_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_app_service_proto_rawDesc), len(file_argon_v1_app_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   33,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

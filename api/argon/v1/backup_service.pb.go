@@ -2009,457 +2009,6 @@ func (x *CancelBackupJobResponse) GetJob() *BackupJob {
 	return nil
 }
 
-type MapSnapshotRequest struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	VolumeId   string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
-	ReplicaId  uint32                 `protobuf:"varint,2,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
-	SnapshotId uint32                 `protobuf:"varint,3,opt,name=snapshot_id,json=snapshotId,proto3" json:"snapshot_id,omitempty"`
-	Offset     uint64                 `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`
-	Length     uint64                 `protobuf:"varint,5,opt,name=length,proto3" json:"length,omitempty"`
-	// Report the chunks that were written in this generation or later. 0 reports those that have data.
-	Since         uint64 `protobuf:"varint,6,opt,name=since,proto3" json:"since,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *MapSnapshotRequest) Reset() {
-	*x = MapSnapshotRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[36]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MapSnapshotRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MapSnapshotRequest) ProtoMessage() {}
-
-func (x *MapSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[36]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MapSnapshotRequest.ProtoReflect.Descriptor instead.
-func (*MapSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{36}
-}
-
-func (x *MapSnapshotRequest) GetVolumeId() string {
-	if x != nil {
-		return x.VolumeId
-	}
-	return ""
-}
-
-func (x *MapSnapshotRequest) GetReplicaId() uint32 {
-	if x != nil {
-		return x.ReplicaId
-	}
-	return 0
-}
-
-func (x *MapSnapshotRequest) GetSnapshotId() uint32 {
-	if x != nil {
-		return x.SnapshotId
-	}
-	return 0
-}
-
-func (x *MapSnapshotRequest) GetOffset() uint64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-func (x *MapSnapshotRequest) GetLength() uint64 {
-	if x != nil {
-		return x.Length
-	}
-	return 0
-}
-
-func (x *MapSnapshotRequest) GetSince() uint64 {
-	if x != nil {
-		return x.Since
-	}
-	return 0
-}
-
-type MapSnapshotResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// One bit per MiB, starting with the lowest bit of the first byte.
-	Bitmap        []byte `protobuf:"bytes,1,opt,name=bitmap,proto3" json:"bitmap,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *MapSnapshotResponse) Reset() {
-	*x = MapSnapshotResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[37]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MapSnapshotResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MapSnapshotResponse) ProtoMessage() {}
-
-func (x *MapSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[37]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MapSnapshotResponse.ProtoReflect.Descriptor instead.
-func (*MapSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{37}
-}
-
-func (x *MapSnapshotResponse) GetBitmap() []byte {
-	if x != nil {
-		return x.Bitmap
-	}
-	return nil
-}
-
-type ReadSnapshotRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	VolumeId      string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
-	ReplicaId     uint32                 `protobuf:"varint,2,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
-	SnapshotId    uint32                 `protobuf:"varint,3,opt,name=snapshot_id,json=snapshotId,proto3" json:"snapshot_id,omitempty"`
-	Offset        uint64                 `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`
-	Length        uint64                 `protobuf:"varint,5,opt,name=length,proto3" json:"length,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadSnapshotRequest) Reset() {
-	*x = ReadSnapshotRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[38]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadSnapshotRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadSnapshotRequest) ProtoMessage() {}
-
-func (x *ReadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[38]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadSnapshotRequest.ProtoReflect.Descriptor instead.
-func (*ReadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{38}
-}
-
-func (x *ReadSnapshotRequest) GetVolumeId() string {
-	if x != nil {
-		return x.VolumeId
-	}
-	return ""
-}
-
-func (x *ReadSnapshotRequest) GetReplicaId() uint32 {
-	if x != nil {
-		return x.ReplicaId
-	}
-	return 0
-}
-
-func (x *ReadSnapshotRequest) GetSnapshotId() uint32 {
-	if x != nil {
-		return x.SnapshotId
-	}
-	return 0
-}
-
-func (x *ReadSnapshotRequest) GetOffset() uint64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-func (x *ReadSnapshotRequest) GetLength() uint64 {
-	if x != nil {
-		return x.Length
-	}
-	return 0
-}
-
-type ReadSnapshotResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadSnapshotResponse) Reset() {
-	*x = ReadSnapshotResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[39]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadSnapshotResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadSnapshotResponse) ProtoMessage() {}
-
-func (x *ReadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[39]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadSnapshotResponse.ProtoReflect.Descriptor instead.
-func (*ReadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{39}
-}
-
-func (x *ReadSnapshotResponse) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-type MapRestoreRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	VolumeId      string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
-	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
-	Length        uint64                 `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *MapRestoreRequest) Reset() {
-	*x = MapRestoreRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[40]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MapRestoreRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MapRestoreRequest) ProtoMessage() {}
-
-func (x *MapRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[40]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MapRestoreRequest.ProtoReflect.Descriptor instead.
-func (*MapRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{40}
-}
-
-func (x *MapRestoreRequest) GetVolumeId() string {
-	if x != nil {
-		return x.VolumeId
-	}
-	return ""
-}
-
-func (x *MapRestoreRequest) GetOffset() uint64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-func (x *MapRestoreRequest) GetLength() uint64 {
-	if x != nil {
-		return x.Length
-	}
-	return 0
-}
-
-type MapRestoreResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// See MapSnapshotResponse.
-	Bitmap        []byte `protobuf:"bytes,1,opt,name=bitmap,proto3" json:"bitmap,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *MapRestoreResponse) Reset() {
-	*x = MapRestoreResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[41]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MapRestoreResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MapRestoreResponse) ProtoMessage() {}
-
-func (x *MapRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[41]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MapRestoreResponse.ProtoReflect.Descriptor instead.
-func (*MapRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{41}
-}
-
-func (x *MapRestoreResponse) GetBitmap() []byte {
-	if x != nil {
-		return x.Bitmap
-	}
-	return nil
-}
-
-type ReadRestoreRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	VolumeId      string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
-	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadRestoreRequest) Reset() {
-	*x = ReadRestoreRequest{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[42]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadRestoreRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadRestoreRequest) ProtoMessage() {}
-
-func (x *ReadRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[42]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadRestoreRequest.ProtoReflect.Descriptor instead.
-func (*ReadRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{42}
-}
-
-func (x *ReadRestoreRequest) GetVolumeId() string {
-	if x != nil {
-		return x.VolumeId
-	}
-	return ""
-}
-
-func (x *ReadRestoreRequest) GetOffset() uint64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-type ReadRestoreResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadRestoreResponse) Reset() {
-	*x = ReadRestoreResponse{}
-	mi := &file_argon_v1_backup_service_proto_msgTypes[43]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadRestoreResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadRestoreResponse) ProtoMessage() {}
-
-func (x *ReadRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_backup_service_proto_msgTypes[43]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadRestoreResponse.ProtoReflect.Descriptor instead.
-func (*ReadRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_backup_service_proto_rawDescGZIP(), []int{43}
-}
-
-func (x *ReadRestoreResponse) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
 var File_argon_v1_backup_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_backup_service_proto_rawDesc = "" +
@@ -2589,39 +2138,7 @@ const file_argon_v1_backup_service_proto_rawDesc = "" +
 	"\x16CancelBackupJobRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"@\n" +
 	"\x17CancelBackupJobResponse\x12%\n" +
-	"\x03job\x18\x01 \x01(\v2\x13.argon.v1.BackupJobR\x03job\"\xb7\x01\n" +
-	"\x12MapSnapshotRequest\x12\x1b\n" +
-	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x1d\n" +
-	"\n" +
-	"replica_id\x18\x02 \x01(\rR\treplicaId\x12\x1f\n" +
-	"\vsnapshot_id\x18\x03 \x01(\rR\n" +
-	"snapshotId\x12\x16\n" +
-	"\x06offset\x18\x04 \x01(\x04R\x06offset\x12\x16\n" +
-	"\x06length\x18\x05 \x01(\x04R\x06length\x12\x14\n" +
-	"\x05since\x18\x06 \x01(\x04R\x05since\"-\n" +
-	"\x13MapSnapshotResponse\x12\x16\n" +
-	"\x06bitmap\x18\x01 \x01(\fR\x06bitmap\"\xa2\x01\n" +
-	"\x13ReadSnapshotRequest\x12\x1b\n" +
-	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x1d\n" +
-	"\n" +
-	"replica_id\x18\x02 \x01(\rR\treplicaId\x12\x1f\n" +
-	"\vsnapshot_id\x18\x03 \x01(\rR\n" +
-	"snapshotId\x12\x16\n" +
-	"\x06offset\x18\x04 \x01(\x04R\x06offset\x12\x16\n" +
-	"\x06length\x18\x05 \x01(\x04R\x06length\"*\n" +
-	"\x14ReadSnapshotResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"`\n" +
-	"\x11MapRestoreRequest\x12\x1b\n" +
-	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x16\n" +
-	"\x06length\x18\x03 \x01(\x04R\x06length\",\n" +
-	"\x12MapRestoreResponse\x12\x16\n" +
-	"\x06bitmap\x18\x01 \x01(\fR\x06bitmap\"I\n" +
-	"\x12ReadRestoreRequest\x12\x1b\n" +
-	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\")\n" +
-	"\x13ReadRestoreResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data2\xe0\x11\n" +
+	"\x03job\x18\x01 \x01(\v2\x13.argon.v1.BackupJobR\x03job2\xce\x0e\n" +
 	"\rBackupService\x12y\n" +
 	"\x11GenerateBackupKey\x12\".argon.v1.GenerateBackupKeyRequest\x1a#.argon.v1.GenerateBackupKeyResponse\"\x1b\x8a\xb5\x18\x17\n" +
 	"\rbackup-target\x10\x01\x18\x018\x02@\x04\x12s\n" +
@@ -2660,16 +2177,7 @@ const file_argon_v1_backup_service_proto_rawDesc = "" +
 	"backup-job\x10\x01\x18\x018\x04@\x010\x01\x12p\n" +
 	"\x0fCancelBackupJob\x12 .argon.v1.CancelBackupJobRequest\x1a!.argon.v1.CancelBackupJobResponse\"\x18\x8a\xb5\x18\x14\n" +
 	"\n" +
-	"backup-job\x10\x05\x18\x018\x04@\x03\x12\\\n" +
-	"\vMapSnapshot\x12\x1c.argon.v1.MapSnapshotRequest\x1a\x1d.argon.v1.MapSnapshotResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\x03\x18\x03\x12_\n" +
-	"\fReadSnapshot\x12\x1d.argon.v1.ReadSnapshotRequest\x1a\x1e.argon.v1.ReadSnapshotResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06volume\x10\x03\x18\x03\x12f\n" +
-	"\n" +
-	"MapRestore\x12\x1b.argon.v1.MapRestoreRequest\x1a\x1c.argon.v1.MapRestoreResponse\"\x1d\x8a\xb5\x18\x19\n" +
-	"\x06volume\x10\x03\x18\x03 \x022\tvolume_id\x12i\n" +
-	"\vReadRestore\x12\x1c.argon.v1.ReadRestoreRequest\x1a\x1d.argon.v1.ReadRestoreResponse\"\x1d\x8a\xb5\x18\x19\n" +
-	"\x06volume\x10\x03\x18\x03 \x022\tvolume_idB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"backup-job\x10\x05\x18\x018\x04@\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_backup_service_proto_rawDescOnce sync.Once
@@ -2683,7 +2191,7 @@ func file_argon_v1_backup_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_backup_service_proto_rawDescData
 }
 
-var file_argon_v1_backup_service_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_argon_v1_backup_service_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_argon_v1_backup_service_proto_goTypes = []any{
 	(*GenerateBackupKeyRequest)(nil),      // 0: argon.v1.GenerateBackupKeyRequest
 	(*GenerateBackupKeyResponse)(nil),     // 1: argon.v1.GenerateBackupKeyResponse
@@ -2721,45 +2229,37 @@ var file_argon_v1_backup_service_proto_goTypes = []any{
 	(*WatchBackupJobResponse)(nil),        // 33: argon.v1.WatchBackupJobResponse
 	(*CancelBackupJobRequest)(nil),        // 34: argon.v1.CancelBackupJobRequest
 	(*CancelBackupJobResponse)(nil),       // 35: argon.v1.CancelBackupJobResponse
-	(*MapSnapshotRequest)(nil),            // 36: argon.v1.MapSnapshotRequest
-	(*MapSnapshotResponse)(nil),           // 37: argon.v1.MapSnapshotResponse
-	(*ReadSnapshotRequest)(nil),           // 38: argon.v1.ReadSnapshotRequest
-	(*ReadSnapshotResponse)(nil),          // 39: argon.v1.ReadSnapshotResponse
-	(*MapRestoreRequest)(nil),             // 40: argon.v1.MapRestoreRequest
-	(*MapRestoreResponse)(nil),            // 41: argon.v1.MapRestoreResponse
-	(*ReadRestoreRequest)(nil),            // 42: argon.v1.ReadRestoreRequest
-	(*ReadRestoreResponse)(nil),           // 43: argon.v1.ReadRestoreResponse
-	(*BackupSubject)(nil),                 // 44: argon.v1.BackupSubject
-	(*BackupJob)(nil),                     // 45: argon.v1.BackupJob
-	(*Backup)(nil),                        // 46: argon.v1.Backup
-	(*RestoreOptions)(nil),                // 47: argon.v1.RestoreOptions
-	(*timestamppb.Timestamp)(nil),         // 48: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),           // 49: google.protobuf.Duration
-	(BackupJobState)(0),                   // 50: argon.v1.BackupJobState
+	(*BackupSubject)(nil),                 // 36: argon.v1.BackupSubject
+	(*BackupJob)(nil),                     // 37: argon.v1.BackupJob
+	(*Backup)(nil),                        // 38: argon.v1.Backup
+	(*RestoreOptions)(nil),                // 39: argon.v1.RestoreOptions
+	(*timestamppb.Timestamp)(nil),         // 40: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),           // 41: google.protobuf.Duration
+	(BackupJobState)(0),                   // 42: argon.v1.BackupJobState
 }
 var file_argon_v1_backup_service_proto_depIdxs = []int32{
-	44, // 0: argon.v1.ListUncoveredSubjectsResponse.subjects:type_name -> argon.v1.BackupSubject
-	45, // 1: argon.v1.RunBackupPolicyResponse.jobs:type_name -> argon.v1.BackupJob
-	46, // 2: argon.v1.BackupView.backup:type_name -> argon.v1.Backup
-	45, // 3: argon.v1.CreateBackupResponse.job:type_name -> argon.v1.BackupJob
+	36, // 0: argon.v1.ListUncoveredSubjectsResponse.subjects:type_name -> argon.v1.BackupSubject
+	37, // 1: argon.v1.RunBackupPolicyResponse.jobs:type_name -> argon.v1.BackupJob
+	38, // 2: argon.v1.BackupView.backup:type_name -> argon.v1.Backup
+	37, // 3: argon.v1.CreateBackupResponse.job:type_name -> argon.v1.BackupJob
 	6,  // 4: argon.v1.ListBackupsResponse.backups:type_name -> argon.v1.BackupView
 	6,  // 5: argon.v1.GetBackupResponse.backup:type_name -> argon.v1.BackupView
-	47, // 6: argon.v1.RestoreBackupRequest.options:type_name -> argon.v1.RestoreOptions
-	45, // 7: argon.v1.RestoreBackupResponse.job:type_name -> argon.v1.BackupJob
-	45, // 8: argon.v1.VerifyBackupsResponse.job:type_name -> argon.v1.BackupJob
-	45, // 9: argon.v1.PruneBackupsResponse.job:type_name -> argon.v1.BackupJob
-	48, // 10: argon.v1.RecoverBackupsRequest.before:type_name -> google.protobuf.Timestamp
-	47, // 11: argon.v1.RecoverBackupsRequest.options:type_name -> argon.v1.RestoreOptions
-	49, // 12: argon.v1.RecoverBackupsRequest.start_timeout:type_name -> google.protobuf.Duration
-	45, // 13: argon.v1.RecoverBackupsResponse.job:type_name -> argon.v1.BackupJob
-	48, // 14: argon.v1.BackupFile.modified:type_name -> google.protobuf.Timestamp
+	39, // 6: argon.v1.RestoreBackupRequest.options:type_name -> argon.v1.RestoreOptions
+	37, // 7: argon.v1.RestoreBackupResponse.job:type_name -> argon.v1.BackupJob
+	37, // 8: argon.v1.VerifyBackupsResponse.job:type_name -> argon.v1.BackupJob
+	37, // 9: argon.v1.PruneBackupsResponse.job:type_name -> argon.v1.BackupJob
+	40, // 10: argon.v1.RecoverBackupsRequest.before:type_name -> google.protobuf.Timestamp
+	39, // 11: argon.v1.RecoverBackupsRequest.options:type_name -> argon.v1.RestoreOptions
+	41, // 12: argon.v1.RecoverBackupsRequest.start_timeout:type_name -> google.protobuf.Duration
+	37, // 13: argon.v1.RecoverBackupsResponse.job:type_name -> argon.v1.BackupJob
+	40, // 14: argon.v1.BackupFile.modified:type_name -> google.protobuf.Timestamp
 	23, // 15: argon.v1.ListBackupFilesResponse.files:type_name -> argon.v1.BackupFile
 	23, // 16: argon.v1.ExtractBackupFileResponse.file:type_name -> argon.v1.BackupFile
-	50, // 17: argon.v1.ListBackupJobsRequest.states:type_name -> argon.v1.BackupJobState
-	45, // 18: argon.v1.ListBackupJobsResponse.jobs:type_name -> argon.v1.BackupJob
-	45, // 19: argon.v1.GetBackupJobResponse.job:type_name -> argon.v1.BackupJob
-	45, // 20: argon.v1.WatchBackupJobResponse.job:type_name -> argon.v1.BackupJob
-	45, // 21: argon.v1.CancelBackupJobResponse.job:type_name -> argon.v1.BackupJob
+	42, // 17: argon.v1.ListBackupJobsRequest.states:type_name -> argon.v1.BackupJobState
+	37, // 18: argon.v1.ListBackupJobsResponse.jobs:type_name -> argon.v1.BackupJob
+	37, // 19: argon.v1.GetBackupJobResponse.job:type_name -> argon.v1.BackupJob
+	37, // 20: argon.v1.WatchBackupJobResponse.job:type_name -> argon.v1.BackupJob
+	37, // 21: argon.v1.CancelBackupJobResponse.job:type_name -> argon.v1.BackupJob
 	0,  // 22: argon.v1.BackupService.GenerateBackupKey:input_type -> argon.v1.GenerateBackupKeyRequest
 	4,  // 23: argon.v1.BackupService.RunBackupPolicy:input_type -> argon.v1.RunBackupPolicyRequest
 	2,  // 24: argon.v1.BackupService.ListUncoveredSubjects:input_type -> argon.v1.ListUncoveredSubjectsRequest
@@ -2777,33 +2277,25 @@ var file_argon_v1_backup_service_proto_depIdxs = []int32{
 	30, // 36: argon.v1.BackupService.GetBackupJob:input_type -> argon.v1.GetBackupJobRequest
 	32, // 37: argon.v1.BackupService.WatchBackupJob:input_type -> argon.v1.WatchBackupJobRequest
 	34, // 38: argon.v1.BackupService.CancelBackupJob:input_type -> argon.v1.CancelBackupJobRequest
-	36, // 39: argon.v1.BackupService.MapSnapshot:input_type -> argon.v1.MapSnapshotRequest
-	38, // 40: argon.v1.BackupService.ReadSnapshot:input_type -> argon.v1.ReadSnapshotRequest
-	40, // 41: argon.v1.BackupService.MapRestore:input_type -> argon.v1.MapRestoreRequest
-	42, // 42: argon.v1.BackupService.ReadRestore:input_type -> argon.v1.ReadRestoreRequest
-	1,  // 43: argon.v1.BackupService.GenerateBackupKey:output_type -> argon.v1.GenerateBackupKeyResponse
-	5,  // 44: argon.v1.BackupService.RunBackupPolicy:output_type -> argon.v1.RunBackupPolicyResponse
-	3,  // 45: argon.v1.BackupService.ListUncoveredSubjects:output_type -> argon.v1.ListUncoveredSubjectsResponse
-	8,  // 46: argon.v1.BackupService.CreateBackup:output_type -> argon.v1.CreateBackupResponse
-	10, // 47: argon.v1.BackupService.ListBackups:output_type -> argon.v1.ListBackupsResponse
-	12, // 48: argon.v1.BackupService.GetBackup:output_type -> argon.v1.GetBackupResponse
-	14, // 49: argon.v1.BackupService.RemoveBackup:output_type -> argon.v1.RemoveBackupResponse
-	16, // 50: argon.v1.BackupService.RestoreBackup:output_type -> argon.v1.RestoreBackupResponse
-	18, // 51: argon.v1.BackupService.VerifyBackups:output_type -> argon.v1.VerifyBackupsResponse
-	20, // 52: argon.v1.BackupService.PruneBackups:output_type -> argon.v1.PruneBackupsResponse
-	22, // 53: argon.v1.BackupService.RecoverBackups:output_type -> argon.v1.RecoverBackupsResponse
-	25, // 54: argon.v1.BackupService.ListBackupFiles:output_type -> argon.v1.ListBackupFilesResponse
-	27, // 55: argon.v1.BackupService.ExtractBackupFile:output_type -> argon.v1.ExtractBackupFileResponse
-	29, // 56: argon.v1.BackupService.ListBackupJobs:output_type -> argon.v1.ListBackupJobsResponse
-	31, // 57: argon.v1.BackupService.GetBackupJob:output_type -> argon.v1.GetBackupJobResponse
-	33, // 58: argon.v1.BackupService.WatchBackupJob:output_type -> argon.v1.WatchBackupJobResponse
-	35, // 59: argon.v1.BackupService.CancelBackupJob:output_type -> argon.v1.CancelBackupJobResponse
-	37, // 60: argon.v1.BackupService.MapSnapshot:output_type -> argon.v1.MapSnapshotResponse
-	39, // 61: argon.v1.BackupService.ReadSnapshot:output_type -> argon.v1.ReadSnapshotResponse
-	41, // 62: argon.v1.BackupService.MapRestore:output_type -> argon.v1.MapRestoreResponse
-	43, // 63: argon.v1.BackupService.ReadRestore:output_type -> argon.v1.ReadRestoreResponse
-	43, // [43:64] is the sub-list for method output_type
-	22, // [22:43] is the sub-list for method input_type
+	1,  // 39: argon.v1.BackupService.GenerateBackupKey:output_type -> argon.v1.GenerateBackupKeyResponse
+	5,  // 40: argon.v1.BackupService.RunBackupPolicy:output_type -> argon.v1.RunBackupPolicyResponse
+	3,  // 41: argon.v1.BackupService.ListUncoveredSubjects:output_type -> argon.v1.ListUncoveredSubjectsResponse
+	8,  // 42: argon.v1.BackupService.CreateBackup:output_type -> argon.v1.CreateBackupResponse
+	10, // 43: argon.v1.BackupService.ListBackups:output_type -> argon.v1.ListBackupsResponse
+	12, // 44: argon.v1.BackupService.GetBackup:output_type -> argon.v1.GetBackupResponse
+	14, // 45: argon.v1.BackupService.RemoveBackup:output_type -> argon.v1.RemoveBackupResponse
+	16, // 46: argon.v1.BackupService.RestoreBackup:output_type -> argon.v1.RestoreBackupResponse
+	18, // 47: argon.v1.BackupService.VerifyBackups:output_type -> argon.v1.VerifyBackupsResponse
+	20, // 48: argon.v1.BackupService.PruneBackups:output_type -> argon.v1.PruneBackupsResponse
+	22, // 49: argon.v1.BackupService.RecoverBackups:output_type -> argon.v1.RecoverBackupsResponse
+	25, // 50: argon.v1.BackupService.ListBackupFiles:output_type -> argon.v1.ListBackupFilesResponse
+	27, // 51: argon.v1.BackupService.ExtractBackupFile:output_type -> argon.v1.ExtractBackupFileResponse
+	29, // 52: argon.v1.BackupService.ListBackupJobs:output_type -> argon.v1.ListBackupJobsResponse
+	31, // 53: argon.v1.BackupService.GetBackupJob:output_type -> argon.v1.GetBackupJobResponse
+	33, // 54: argon.v1.BackupService.WatchBackupJob:output_type -> argon.v1.WatchBackupJobResponse
+	35, // 55: argon.v1.BackupService.CancelBackupJob:output_type -> argon.v1.CancelBackupJobResponse
+	39, // [39:56] is the sub-list for method output_type
+	22, // [22:39] is the sub-list for method input_type
 	22, // [22:22] is the sub-list for extension type_name
 	22, // [22:22] is the sub-list for extension extendee
 	0,  // [0:22] is the sub-list for field type_name
@@ -2822,7 +2314,7 @@ func file_argon_v1_backup_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_backup_service_proto_rawDesc), len(file_argon_v1_backup_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   44,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

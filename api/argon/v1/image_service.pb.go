@@ -604,301 +604,6 @@ func (x *RemoveImageResponse) GetWaitsFor() []string {
 	return nil
 }
 
-type FetchImageRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FetchImageRequest) Reset() {
-	*x = FetchImageRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FetchImageRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FetchImageRequest) ProtoMessage() {}
-
-func (x *FetchImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FetchImageRequest.ProtoReflect.Descriptor instead.
-func (*FetchImageRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *FetchImageRequest) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-type FetchImageResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The offset of data. Ranges that no message covers are zero.
-	Offset        uint64 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
-	Data          []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FetchImageResponse) Reset() {
-	*x = FetchImageResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FetchImageResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FetchImageResponse) ProtoMessage() {}
-
-func (x *FetchImageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FetchImageResponse.ProtoReflect.Descriptor instead.
-func (*FetchImageResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *FetchImageResponse) GetOffset() uint64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-func (x *FetchImageResponse) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-type CheckImageAccessRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The image ID.
-	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The server that wants to fetch the image.
-	ServerId      string `protobuf:"bytes,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CheckImageAccessRequest) Reset() {
-	*x = CheckImageAccessRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CheckImageAccessRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CheckImageAccessRequest) ProtoMessage() {}
-
-func (x *CheckImageAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CheckImageAccessRequest.ProtoReflect.Descriptor instead.
-func (*CheckImageAccessRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *CheckImageAccessRequest) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-func (x *CheckImageAccessRequest) GetServerId() string {
-	if x != nil {
-		return x.ServerId
-	}
-	return ""
-}
-
-type CheckImageAccessResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CheckImageAccessResponse) Reset() {
-	*x = CheckImageAccessResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CheckImageAccessResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CheckImageAccessResponse) ProtoMessage() {}
-
-func (x *CheckImageAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CheckImageAccessResponse.ProtoReflect.Descriptor instead.
-func (*CheckImageAccessResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{13}
-}
-
-type CheckXenBootRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The image ID.
-	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CheckXenBootRequest) Reset() {
-	*x = CheckXenBootRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CheckXenBootRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CheckXenBootRequest) ProtoMessage() {}
-
-func (x *CheckXenBootRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CheckXenBootRequest.ProtoReflect.Descriptor instead.
-func (*CheckXenBootRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *CheckXenBootRequest) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-type CheckXenBootResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// No file system has a configuration file or a boot loader that PV GRUB looks for.
-	LacksGrubConfig bool `protobuf:"varint,1,opt,name=lacks_grub_config,json=lacksGrubConfig,proto3" json:"lacks_grub_config,omitempty"`
-	// The image has Linux kernels, and all of them are known to be built without Xen PV support.
-	LacksPvKernel bool `protobuf:"varint,2,opt,name=lacks_pv_kernel,json=lacksPvKernel,proto3" json:"lacks_pv_kernel,omitempty"`
-	// The image has Linux kernels, and all of them are known to be built without Xen PVH support.
-	LacksPvhKernel bool `protobuf:"varint,3,opt,name=lacks_pvh_kernel,json=lacksPvhKernel,proto3" json:"lacks_pvh_kernel,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *CheckXenBootResponse) Reset() {
-	*x = CheckXenBootResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CheckXenBootResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CheckXenBootResponse) ProtoMessage() {}
-
-func (x *CheckXenBootResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CheckXenBootResponse.ProtoReflect.Descriptor instead.
-func (*CheckXenBootResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *CheckXenBootResponse) GetLacksGrubConfig() bool {
-	if x != nil {
-		return x.LacksGrubConfig
-	}
-	return false
-}
-
-func (x *CheckXenBootResponse) GetLacksPvKernel() bool {
-	if x != nil {
-		return x.LacksPvKernel
-	}
-	return false
-}
-
-func (x *CheckXenBootResponse) GetLacksPvhKernel() bool {
-	if x != nil {
-		return x.LacksPvhKernel
-	}
-	return false
-}
-
 type PullImageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of an image in the project, or a reference such as "nginx:1.27".
@@ -910,7 +615,7 @@ type PullImageRequest struct {
 
 func (x *PullImageRequest) Reset() {
 	*x = PullImageRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[16]
+	mi := &file_argon_v1_image_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -922,7 +627,7 @@ func (x *PullImageRequest) String() string {
 func (*PullImageRequest) ProtoMessage() {}
 
 func (x *PullImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[16]
+	mi := &file_argon_v1_image_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -935,7 +640,7 @@ func (x *PullImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullImageRequest.ProtoReflect.Descriptor instead.
 func (*PullImageRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PullImageRequest) GetReference() string {
@@ -969,7 +674,7 @@ type PullImageResponse struct {
 
 func (x *PullImageResponse) Reset() {
 	*x = PullImageResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[17]
+	mi := &file_argon_v1_image_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -981,7 +686,7 @@ func (x *PullImageResponse) String() string {
 func (*PullImageResponse) ProtoMessage() {}
 
 func (x *PullImageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[17]
+	mi := &file_argon_v1_image_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -994,7 +699,7 @@ func (x *PullImageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullImageResponse.ProtoReflect.Descriptor instead.
 func (*PullImageResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PullImageResponse) GetPhase() string {
@@ -1049,7 +754,7 @@ type PruneImagesRequest struct {
 
 func (x *PruneImagesRequest) Reset() {
 	*x = PruneImagesRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[18]
+	mi := &file_argon_v1_image_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1061,7 +766,7 @@ func (x *PruneImagesRequest) String() string {
 func (*PruneImagesRequest) ProtoMessage() {}
 
 func (x *PruneImagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[18]
+	mi := &file_argon_v1_image_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1074,7 +779,7 @@ func (x *PruneImagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneImagesRequest.ProtoReflect.Descriptor instead.
 func (*PruneImagesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PruneImagesRequest) GetDryRun() bool {
@@ -1093,7 +798,7 @@ type PruneImagesResponse struct {
 
 func (x *PruneImagesResponse) Reset() {
 	*x = PruneImagesResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[19]
+	mi := &file_argon_v1_image_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +810,7 @@ func (x *PruneImagesResponse) String() string {
 func (*PruneImagesResponse) ProtoMessage() {}
 
 func (x *PruneImagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[19]
+	mi := &file_argon_v1_image_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +823,7 @@ func (x *PruneImagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneImagesResponse.ProtoReflect.Descriptor instead.
 func (*PruneImagesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PruneImagesResponse) GetImages() []*Image {
@@ -1146,7 +851,7 @@ type SetRegistryRequest struct {
 
 func (x *SetRegistryRequest) Reset() {
 	*x = SetRegistryRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[20]
+	mi := &file_argon_v1_image_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1158,7 +863,7 @@ func (x *SetRegistryRequest) String() string {
 func (*SetRegistryRequest) ProtoMessage() {}
 
 func (x *SetRegistryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[20]
+	mi := &file_argon_v1_image_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1171,7 +876,7 @@ func (x *SetRegistryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRegistryRequest.ProtoReflect.Descriptor instead.
 func (*SetRegistryRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetRegistryRequest) GetName() string {
@@ -1225,7 +930,7 @@ type SetRegistryResponse struct {
 
 func (x *SetRegistryResponse) Reset() {
 	*x = SetRegistryResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[21]
+	mi := &file_argon_v1_image_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1237,7 +942,7 @@ func (x *SetRegistryResponse) String() string {
 func (*SetRegistryResponse) ProtoMessage() {}
 
 func (x *SetRegistryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[21]
+	mi := &file_argon_v1_image_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1250,7 +955,7 @@ func (x *SetRegistryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRegistryResponse.ProtoReflect.Descriptor instead.
 func (*SetRegistryResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetRegistryResponse) GetRegistry() *Registry {
@@ -1272,7 +977,7 @@ type ListRegistriesRequest struct {
 
 func (x *ListRegistriesRequest) Reset() {
 	*x = ListRegistriesRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[22]
+	mi := &file_argon_v1_image_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +989,7 @@ func (x *ListRegistriesRequest) String() string {
 func (*ListRegistriesRequest) ProtoMessage() {}
 
 func (x *ListRegistriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[22]
+	mi := &file_argon_v1_image_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1002,7 @@ func (x *ListRegistriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistriesRequest.ProtoReflect.Descriptor instead.
 func (*ListRegistriesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListRegistriesRequest) GetPageSize() uint32 {
@@ -1325,7 +1030,7 @@ type ListRegistriesResponse struct {
 
 func (x *ListRegistriesResponse) Reset() {
 	*x = ListRegistriesResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[23]
+	mi := &file_argon_v1_image_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1337,7 +1042,7 @@ func (x *ListRegistriesResponse) String() string {
 func (*ListRegistriesResponse) ProtoMessage() {}
 
 func (x *ListRegistriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[23]
+	mi := &file_argon_v1_image_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1350,7 +1055,7 @@ func (x *ListRegistriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistriesResponse.ProtoReflect.Descriptor instead.
 func (*ListRegistriesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListRegistriesResponse) GetRegistries() []*Registry {
@@ -1377,7 +1082,7 @@ type RemoveRegistryRequest struct {
 
 func (x *RemoveRegistryRequest) Reset() {
 	*x = RemoveRegistryRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[24]
+	mi := &file_argon_v1_image_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1389,7 +1094,7 @@ func (x *RemoveRegistryRequest) String() string {
 func (*RemoveRegistryRequest) ProtoMessage() {}
 
 func (x *RemoveRegistryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[24]
+	mi := &file_argon_v1_image_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1402,7 +1107,7 @@ func (x *RemoveRegistryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegistryRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRegistryRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RemoveRegistryRequest) GetName() string {
@@ -1420,7 +1125,7 @@ type RemoveRegistryResponse struct {
 
 func (x *RemoveRegistryResponse) Reset() {
 	*x = RemoveRegistryResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[25]
+	mi := &file_argon_v1_image_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1432,7 +1137,7 @@ func (x *RemoveRegistryResponse) String() string {
 func (*RemoveRegistryResponse) ProtoMessage() {}
 
 func (x *RemoveRegistryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[25]
+	mi := &file_argon_v1_image_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1445,7 +1150,7 @@ func (x *RemoveRegistryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegistryResponse.ProtoReflect.Descriptor instead.
 func (*RemoveRegistryResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{19}
 }
 
 type ImportImageRequest_Header struct {
@@ -1475,7 +1180,7 @@ type ImportImageRequest_Header struct {
 
 func (x *ImportImageRequest_Header) Reset() {
 	*x = ImportImageRequest_Header{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[26]
+	mi := &file_argon_v1_image_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1487,7 +1192,7 @@ func (x *ImportImageRequest_Header) String() string {
 func (*ImportImageRequest_Header) ProtoMessage() {}
 
 func (x *ImportImageRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[26]
+	mi := &file_argon_v1_image_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,22 +1315,7 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\aflatten\x18\x02 \x01(\bR\aflatten\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"2\n" +
 	"\x13RemoveImageResponse\x12\x1b\n" +
-	"\twaits_for\x18\x01 \x03(\tR\bwaitsFor\"#\n" +
-	"\x11FetchImageRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"@\n" +
-	"\x12FetchImageResponse\x12\x16\n" +
-	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"F\n" +
-	"\x17CheckImageAccessRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
-	"\tserver_id\x18\x02 \x01(\tR\bserverId\"\x1a\n" +
-	"\x18CheckImageAccessResponse\"%\n" +
-	"\x13CheckXenBootRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\x94\x01\n" +
-	"\x14CheckXenBootResponse\x12*\n" +
-	"\x11lacks_grub_config\x18\x01 \x01(\bR\x0flacksGrubConfig\x12&\n" +
-	"\x0flacks_pv_kernel\x18\x02 \x01(\bR\rlacksPvKernel\x12(\n" +
-	"\x10lacks_pvh_kernel\x18\x03 \x01(\bR\x0elacksPvhKernel\"_\n" +
+	"\twaits_for\x18\x01 \x03(\tR\bwaitsFor\"_\n" +
 	"\x10PullImageRequest\x12!\n" +
 	"\treference\x18\x01 \x01(\tB\x03\x80\x01\x01R\treference\x12(\n" +
 	"\x04pull\x18\x02 \x01(\x0e2\x14.argon.v1.PullPolicyR\x04pull\"\xc8\x01\n" +
@@ -1664,8 +1354,7 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"+\n" +
 	"\x15RemoveRegistryRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x18\n" +
-	"\x16RemoveRegistryResponse2\x92\n" +
-	"\n" +
+	"\x16RemoveRegistryResponse2\xde\a\n" +
 	"\fImageService\x12c\n" +
 	"\vImportImage\x12\x1c.argon.v1.ImportImageRequest\x1a\x1d.argon.v1.ImportImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
 	"\x05image\x10\x06\x18\x018\x01@\x03(\x010\x01\x12\\\n" +
@@ -1687,14 +1376,7 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\x0eListRegistries\x12\x1f.argon.v1.ListRegistriesRequest\x1a .argon.v1.ListRegistriesResponse\"\x16\x8a\xb5\x18\x12\n" +
 	"\bregistry\x10\x01\x18\x018\x01@\x01\x12k\n" +
 	"\x0eRemoveRegistry\x12\x1f.argon.v1.RemoveRegistryRequest\x1a .argon.v1.RemoveRegistryResponse\"\x16\x8a\xb5\x18\x12\n" +
-	"\bregistry\x10\b\x18\x018\x01@\x03\x12`\n" +
-	"\n" +
-	"FetchImage\x12\x1b.argon.v1.FetchImageRequest\x1a\x1c.argon.v1.FetchImageResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\x05image\x10\x03\x18\x03 \x022\x02id0\x01\x12p\n" +
-	"\x10CheckImageAccess\x12!.argon.v1.CheckImageAccessRequest\x1a\".argon.v1.CheckImageAccessResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\x05image\x10\x01\x18\x03 \x022\x02id\x12^\n" +
-	"\fCheckXenBoot\x12\x1d.argon.v1.CheckXenBootRequest\x1a\x1e.argon.v1.CheckXenBootResponse\"\x0f\x8a\xb5\x18\v\n" +
-	"\x05image\x10\x01\x18\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\bregistry\x10\b\x18\x018\x01@\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_image_service_proto_rawDescOnce sync.Once
@@ -1708,7 +1390,7 @@ func file_argon_v1_image_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_image_service_proto_rawDescData
 }
 
-var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_argon_v1_image_service_proto_goTypes = []any{
 	(*ImportImageRequest)(nil),        // 0: argon.v1.ImportImageRequest
 	(*ImportImageResponse)(nil),       // 1: argon.v1.ImportImageResponse
@@ -1720,68 +1402,56 @@ var file_argon_v1_image_service_proto_goTypes = []any{
 	(*SetImageResponse)(nil),          // 7: argon.v1.SetImageResponse
 	(*RemoveImageRequest)(nil),        // 8: argon.v1.RemoveImageRequest
 	(*RemoveImageResponse)(nil),       // 9: argon.v1.RemoveImageResponse
-	(*FetchImageRequest)(nil),         // 10: argon.v1.FetchImageRequest
-	(*FetchImageResponse)(nil),        // 11: argon.v1.FetchImageResponse
-	(*CheckImageAccessRequest)(nil),   // 12: argon.v1.CheckImageAccessRequest
-	(*CheckImageAccessResponse)(nil),  // 13: argon.v1.CheckImageAccessResponse
-	(*CheckXenBootRequest)(nil),       // 14: argon.v1.CheckXenBootRequest
-	(*CheckXenBootResponse)(nil),      // 15: argon.v1.CheckXenBootResponse
-	(*PullImageRequest)(nil),          // 16: argon.v1.PullImageRequest
-	(*PullImageResponse)(nil),         // 17: argon.v1.PullImageResponse
-	(*PruneImagesRequest)(nil),        // 18: argon.v1.PruneImagesRequest
-	(*PruneImagesResponse)(nil),       // 19: argon.v1.PruneImagesResponse
-	(*SetRegistryRequest)(nil),        // 20: argon.v1.SetRegistryRequest
-	(*SetRegistryResponse)(nil),       // 21: argon.v1.SetRegistryResponse
-	(*ListRegistriesRequest)(nil),     // 22: argon.v1.ListRegistriesRequest
-	(*ListRegistriesResponse)(nil),    // 23: argon.v1.ListRegistriesResponse
-	(*RemoveRegistryRequest)(nil),     // 24: argon.v1.RemoveRegistryRequest
-	(*RemoveRegistryResponse)(nil),    // 25: argon.v1.RemoveRegistryResponse
-	(*ImportImageRequest_Header)(nil), // 26: argon.v1.ImportImageRequest.Header
-	(*Image)(nil),                     // 27: argon.v1.Image
-	(PullPolicy)(0),                   // 28: argon.v1.PullPolicy
-	(*Registry)(nil),                  // 29: argon.v1.Registry
-	(Architecture)(0),                 // 30: argon.v1.Architecture
+	(*PullImageRequest)(nil),          // 10: argon.v1.PullImageRequest
+	(*PullImageResponse)(nil),         // 11: argon.v1.PullImageResponse
+	(*PruneImagesRequest)(nil),        // 12: argon.v1.PruneImagesRequest
+	(*PruneImagesResponse)(nil),       // 13: argon.v1.PruneImagesResponse
+	(*SetRegistryRequest)(nil),        // 14: argon.v1.SetRegistryRequest
+	(*SetRegistryResponse)(nil),       // 15: argon.v1.SetRegistryResponse
+	(*ListRegistriesRequest)(nil),     // 16: argon.v1.ListRegistriesRequest
+	(*ListRegistriesResponse)(nil),    // 17: argon.v1.ListRegistriesResponse
+	(*RemoveRegistryRequest)(nil),     // 18: argon.v1.RemoveRegistryRequest
+	(*RemoveRegistryResponse)(nil),    // 19: argon.v1.RemoveRegistryResponse
+	(*ImportImageRequest_Header)(nil), // 20: argon.v1.ImportImageRequest.Header
+	(*Image)(nil),                     // 21: argon.v1.Image
+	(PullPolicy)(0),                   // 22: argon.v1.PullPolicy
+	(*Registry)(nil),                  // 23: argon.v1.Registry
+	(Architecture)(0),                 // 24: argon.v1.Architecture
 }
 var file_argon_v1_image_service_proto_depIdxs = []int32{
-	26, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
-	27, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
-	27, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
-	27, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
-	27, // 4: argon.v1.SetImageResponse.image:type_name -> argon.v1.Image
-	28, // 5: argon.v1.PullImageRequest.pull:type_name -> argon.v1.PullPolicy
-	27, // 6: argon.v1.PullImageResponse.image:type_name -> argon.v1.Image
-	27, // 7: argon.v1.PruneImagesResponse.images:type_name -> argon.v1.Image
-	29, // 8: argon.v1.SetRegistryResponse.registry:type_name -> argon.v1.Registry
-	29, // 9: argon.v1.ListRegistriesResponse.registries:type_name -> argon.v1.Registry
-	30, // 10: argon.v1.ImportImageRequest.Header.architecture:type_name -> argon.v1.Architecture
+	20, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
+	21, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
+	21, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
+	21, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
+	21, // 4: argon.v1.SetImageResponse.image:type_name -> argon.v1.Image
+	22, // 5: argon.v1.PullImageRequest.pull:type_name -> argon.v1.PullPolicy
+	21, // 6: argon.v1.PullImageResponse.image:type_name -> argon.v1.Image
+	21, // 7: argon.v1.PruneImagesResponse.images:type_name -> argon.v1.Image
+	23, // 8: argon.v1.SetRegistryResponse.registry:type_name -> argon.v1.Registry
+	23, // 9: argon.v1.ListRegistriesResponse.registries:type_name -> argon.v1.Registry
+	24, // 10: argon.v1.ImportImageRequest.Header.architecture:type_name -> argon.v1.Architecture
 	0,  // 11: argon.v1.ImageService.ImportImage:input_type -> argon.v1.ImportImageRequest
 	2,  // 12: argon.v1.ImageService.ListImages:input_type -> argon.v1.ListImagesRequest
 	4,  // 13: argon.v1.ImageService.GetImage:input_type -> argon.v1.GetImageRequest
 	6,  // 14: argon.v1.ImageService.SetImage:input_type -> argon.v1.SetImageRequest
 	8,  // 15: argon.v1.ImageService.RemoveImage:input_type -> argon.v1.RemoveImageRequest
-	16, // 16: argon.v1.ImageService.PullImage:input_type -> argon.v1.PullImageRequest
-	18, // 17: argon.v1.ImageService.PruneImages:input_type -> argon.v1.PruneImagesRequest
-	20, // 18: argon.v1.ImageService.SetRegistry:input_type -> argon.v1.SetRegistryRequest
-	22, // 19: argon.v1.ImageService.ListRegistries:input_type -> argon.v1.ListRegistriesRequest
-	24, // 20: argon.v1.ImageService.RemoveRegistry:input_type -> argon.v1.RemoveRegistryRequest
-	10, // 21: argon.v1.ImageService.FetchImage:input_type -> argon.v1.FetchImageRequest
-	12, // 22: argon.v1.ImageService.CheckImageAccess:input_type -> argon.v1.CheckImageAccessRequest
-	14, // 23: argon.v1.ImageService.CheckXenBoot:input_type -> argon.v1.CheckXenBootRequest
-	1,  // 24: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
-	3,  // 25: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
-	5,  // 26: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
-	7,  // 27: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
-	9,  // 28: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
-	17, // 29: argon.v1.ImageService.PullImage:output_type -> argon.v1.PullImageResponse
-	19, // 30: argon.v1.ImageService.PruneImages:output_type -> argon.v1.PruneImagesResponse
-	21, // 31: argon.v1.ImageService.SetRegistry:output_type -> argon.v1.SetRegistryResponse
-	23, // 32: argon.v1.ImageService.ListRegistries:output_type -> argon.v1.ListRegistriesResponse
-	25, // 33: argon.v1.ImageService.RemoveRegistry:output_type -> argon.v1.RemoveRegistryResponse
-	11, // 34: argon.v1.ImageService.FetchImage:output_type -> argon.v1.FetchImageResponse
-	13, // 35: argon.v1.ImageService.CheckImageAccess:output_type -> argon.v1.CheckImageAccessResponse
-	15, // 36: argon.v1.ImageService.CheckXenBoot:output_type -> argon.v1.CheckXenBootResponse
-	24, // [24:37] is the sub-list for method output_type
-	11, // [11:24] is the sub-list for method input_type
+	10, // 16: argon.v1.ImageService.PullImage:input_type -> argon.v1.PullImageRequest
+	12, // 17: argon.v1.ImageService.PruneImages:input_type -> argon.v1.PruneImagesRequest
+	14, // 18: argon.v1.ImageService.SetRegistry:input_type -> argon.v1.SetRegistryRequest
+	16, // 19: argon.v1.ImageService.ListRegistries:input_type -> argon.v1.ListRegistriesRequest
+	18, // 20: argon.v1.ImageService.RemoveRegistry:input_type -> argon.v1.RemoveRegistryRequest
+	1,  // 21: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
+	3,  // 22: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
+	5,  // 23: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
+	7,  // 24: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
+	9,  // 25: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
+	11, // 26: argon.v1.ImageService.PullImage:output_type -> argon.v1.PullImageResponse
+	13, // 27: argon.v1.ImageService.PruneImages:output_type -> argon.v1.PruneImagesResponse
+	15, // 28: argon.v1.ImageService.SetRegistry:output_type -> argon.v1.SetRegistryResponse
+	17, // 29: argon.v1.ImageService.ListRegistries:output_type -> argon.v1.ListRegistriesResponse
+	19, // 30: argon.v1.ImageService.RemoveRegistry:output_type -> argon.v1.RemoveRegistryResponse
+	21, // [21:31] is the sub-list for method output_type
+	11, // [11:21] is the sub-list for method input_type
 	11, // [11:11] is the sub-list for extension type_name
 	11, // [11:11] is the sub-list for extension extendee
 	0,  // [0:11] is the sub-list for field type_name
@@ -1806,7 +1476,7 @@ func file_argon_v1_image_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_image_service_proto_rawDesc), len(file_argon_v1_image_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   27,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -119,60 +119,6 @@ func (x *Sample) GetNetworkSentBytesPerSecond() float32 {
 	return 0
 }
 
-type Series struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The ID of a machine, an instance, an app or a server.
-	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Oldest first.
-	Samples       []*Sample `protobuf:"bytes,2,rep,name=samples,proto3" json:"samples,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Series) Reset() {
-	*x = Series{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Series) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Series) ProtoMessage() {}
-
-func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Series.ProtoReflect.Descriptor instead.
-func (*Series) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *Series) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-func (x *Series) GetSamples() []*Sample {
-	if x != nil {
-		return x.Samples
-	}
-	return nil
-}
-
 type UsageView struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "machine", "instance" or "server".
@@ -192,7 +138,7 @@ type UsageView struct {
 
 func (x *UsageView) Reset() {
 	*x = UsageView{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[2]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -204,7 +150,7 @@ func (x *UsageView) String() string {
 func (*UsageView) ProtoMessage() {}
 
 func (x *UsageView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[2]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -217,7 +163,7 @@ func (x *UsageView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageView.ProtoReflect.Descriptor instead.
 func (*UsageView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *UsageView) GetKind() string {
@@ -287,7 +233,7 @@ type GetWorkloadMetricsRequest struct {
 
 func (x *GetWorkloadMetricsRequest) Reset() {
 	*x = GetWorkloadMetricsRequest{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[3]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -299,7 +245,7 @@ func (x *GetWorkloadMetricsRequest) String() string {
 func (*GetWorkloadMetricsRequest) ProtoMessage() {}
 
 func (x *GetWorkloadMetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[3]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -312,7 +258,7 @@ func (x *GetWorkloadMetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkloadMetricsRequest.ProtoReflect.Descriptor instead.
 func (*GetWorkloadMetricsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *GetWorkloadMetricsRequest) GetName() string {
@@ -341,7 +287,7 @@ type GetWorkloadMetricsResponse struct {
 
 func (x *GetWorkloadMetricsResponse) Reset() {
 	*x = GetWorkloadMetricsResponse{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[4]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -353,7 +299,7 @@ func (x *GetWorkloadMetricsResponse) String() string {
 func (*GetWorkloadMetricsResponse) ProtoMessage() {}
 
 func (x *GetWorkloadMetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[4]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -366,7 +312,7 @@ func (x *GetWorkloadMetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkloadMetricsResponse.ProtoReflect.Descriptor instead.
 func (*GetWorkloadMetricsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *GetWorkloadMetricsResponse) GetSamples() []*Sample {
@@ -394,7 +340,7 @@ type GetServerMetricsRequest struct {
 
 func (x *GetServerMetricsRequest) Reset() {
 	*x = GetServerMetricsRequest{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[5]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -406,7 +352,7 @@ func (x *GetServerMetricsRequest) String() string {
 func (*GetServerMetricsRequest) ProtoMessage() {}
 
 func (x *GetServerMetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[5]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -419,7 +365,7 @@ func (x *GetServerMetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerMetricsRequest.ProtoReflect.Descriptor instead.
 func (*GetServerMetricsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetServerMetricsRequest) GetName() string {
@@ -448,7 +394,7 @@ type GetServerMetricsResponse struct {
 
 func (x *GetServerMetricsResponse) Reset() {
 	*x = GetServerMetricsResponse{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[6]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -460,7 +406,7 @@ func (x *GetServerMetricsResponse) String() string {
 func (*GetServerMetricsResponse) ProtoMessage() {}
 
 func (x *GetServerMetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[6]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -473,7 +419,7 @@ func (x *GetServerMetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerMetricsResponse.ProtoReflect.Descriptor instead.
 func (*GetServerMetricsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetServerMetricsResponse) GetSamples() []*Sample {
@@ -501,7 +447,7 @@ type ListUsageRequest struct {
 
 func (x *ListUsageRequest) Reset() {
 	*x = ListUsageRequest{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[7]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -513,7 +459,7 @@ func (x *ListUsageRequest) String() string {
 func (*ListUsageRequest) ProtoMessage() {}
 
 func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[7]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -526,7 +472,7 @@ func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageRequest.ProtoReflect.Descriptor instead.
 func (*ListUsageRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListUsageRequest) GetLimit() uint32 {
@@ -552,7 +498,7 @@ type ListUsageResponse struct {
 
 func (x *ListUsageResponse) Reset() {
 	*x = ListUsageResponse{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[8]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -564,7 +510,7 @@ func (x *ListUsageResponse) String() string {
 func (*ListUsageResponse) ProtoMessage() {}
 
 func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[8]
+	mi := &file_argon_v1_metrics_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -577,7 +523,7 @@ func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageResponse.ProtoReflect.Descriptor instead.
 func (*ListUsageResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListUsageResponse) GetUsage() []*UsageView {
@@ -585,210 +531,6 @@ func (x *ListUsageResponse) GetUsage() []*UsageView {
 		return x.Usage
 	}
 	return nil
-}
-
-type PushSamplesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Each series has one sample.
-	Series        []*Series `protobuf:"bytes,1,rep,name=series,proto3" json:"series,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PushSamplesRequest) Reset() {
-	*x = PushSamplesRequest{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PushSamplesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PushSamplesRequest) ProtoMessage() {}
-
-func (x *PushSamplesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PushSamplesRequest.ProtoReflect.Descriptor instead.
-func (*PushSamplesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *PushSamplesRequest) GetSeries() []*Series {
-	if x != nil {
-		return x.Series
-	}
-	return nil
-}
-
-type PushSamplesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PushSamplesResponse) Reset() {
-	*x = PushSamplesResponse{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PushSamplesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PushSamplesResponse) ProtoMessage() {}
-
-func (x *PushSamplesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PushSamplesResponse.ProtoReflect.Descriptor instead.
-func (*PushSamplesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{10}
-}
-
-type FetchSamplesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// If empty, all series are returned.
-	Ids []string `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"`
-	// If zero and latest_only is not set, the coarse samples of the whole day are returned.
-	SinceUnixSeconds int64 `protobuf:"varint,2,opt,name=since_unix_seconds,json=sinceUnixSeconds,proto3" json:"since_unix_seconds,omitempty"`
-	LatestOnly       bool  `protobuf:"varint,3,opt,name=latest_only,json=latestOnly,proto3" json:"latest_only,omitempty"`
-	// Continues a response that had more set.
-	AfterId       string `protobuf:"bytes,4,opt,name=after_id,json=afterId,proto3" json:"after_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FetchSamplesRequest) Reset() {
-	*x = FetchSamplesRequest{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FetchSamplesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FetchSamplesRequest) ProtoMessage() {}
-
-func (x *FetchSamplesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FetchSamplesRequest.ProtoReflect.Descriptor instead.
-func (*FetchSamplesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *FetchSamplesRequest) GetIds() []string {
-	if x != nil {
-		return x.Ids
-	}
-	return nil
-}
-
-func (x *FetchSamplesRequest) GetSinceUnixSeconds() int64 {
-	if x != nil {
-		return x.SinceUnixSeconds
-	}
-	return 0
-}
-
-func (x *FetchSamplesRequest) GetLatestOnly() bool {
-	if x != nil {
-		return x.LatestOnly
-	}
-	return false
-}
-
-func (x *FetchSamplesRequest) GetAfterId() string {
-	if x != nil {
-		return x.AfterId
-	}
-	return ""
-}
-
-type FetchSamplesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Series        []*Series              `protobuf:"bytes,1,rep,name=series,proto3" json:"series,omitempty"`
-	More          bool                   `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FetchSamplesResponse) Reset() {
-	*x = FetchSamplesResponse{}
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FetchSamplesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FetchSamplesResponse) ProtoMessage() {}
-
-func (x *FetchSamplesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_metrics_service_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FetchSamplesResponse.ProtoReflect.Descriptor instead.
-func (*FetchSamplesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_metrics_service_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *FetchSamplesResponse) GetSeries() []*Series {
-	if x != nil {
-		return x.Series
-	}
-	return nil
-}
-
-func (x *FetchSamplesResponse) GetMore() bool {
-	if x != nil {
-		return x.More
-	}
-	return false
 }
 
 var File_argon_v1_metrics_service_proto protoreflect.FileDescriptor
@@ -803,10 +545,7 @@ const file_argon_v1_metrics_service_proto_rawDesc = "" +
 	"\x1adisk_read_bytes_per_second\x18\x04 \x01(\x02R\x16diskReadBytesPerSecond\x12@\n" +
 	"\x1ddisk_written_bytes_per_second\x18\x05 \x01(\x02R\x19diskWrittenBytesPerSecond\x12H\n" +
 	"!network_received_bytes_per_second\x18\x06 \x01(\x02R\x1dnetworkReceivedBytesPerSecond\x12@\n" +
-	"\x1dnetwork_sent_bytes_per_second\x18\a \x01(\x02R\x19networkSentBytesPerSecond\"D\n" +
-	"\x06Series\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12*\n" +
-	"\asamples\x18\x02 \x03(\v2\x10.argon.v1.SampleR\asamples\"\xd6\x01\n" +
+	"\x1dnetwork_sent_bytes_per_second\x18\a \x01(\x02R\x19networkSentBytesPerSecond\"\xd6\x01\n" +
 	"\tUsageView\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x12\n" +
@@ -832,30 +571,14 @@ const file_argon_v1_metrics_service_proto_rawDesc = "" +
 	"\x05limit\x18\x01 \x01(\rR\x05limit\x12!\n" +
 	"\fservers_only\x18\x02 \x01(\bR\vserversOnly\">\n" +
 	"\x11ListUsageResponse\x12)\n" +
-	"\x05usage\x18\x01 \x03(\v2\x13.argon.v1.UsageViewR\x05usage\">\n" +
-	"\x12PushSamplesRequest\x12(\n" +
-	"\x06series\x18\x01 \x03(\v2\x10.argon.v1.SeriesR\x06series\"\x15\n" +
-	"\x13PushSamplesResponse\"\x91\x01\n" +
-	"\x13FetchSamplesRequest\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\tR\x03ids\x12,\n" +
-	"\x12since_unix_seconds\x18\x02 \x01(\x03R\x10sinceUnixSeconds\x12\x1f\n" +
-	"\vlatest_only\x18\x03 \x01(\bR\n" +
-	"latestOnly\x12\x19\n" +
-	"\bafter_id\x18\x04 \x01(\tR\aafterId\"T\n" +
-	"\x14FetchSamplesResponse\x12(\n" +
-	"\x06series\x18\x01 \x03(\v2\x10.argon.v1.SeriesR\x06series\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more2\xc2\x04\n" +
+	"\x05usage\x18\x01 \x03(\v2\x13.argon.v1.UsageViewR\x05usage2\xef\x02\n" +
 	"\x0eMetricsService\x12~\n" +
 	"\x12GetWorkloadMetrics\x12#.argon.v1.GetWorkloadMetricsRequest\x1a$.argon.v1.GetWorkloadMetricsResponse\"\x1d\x8a\xb5\x18\x19\n" +
 	"\x0fmetrics-history\x10\x01\x18\x018\x01@\x01\x12x\n" +
 	"\x10GetServerMetrics\x12!.argon.v1.GetServerMetricsRequest\x1a\".argon.v1.GetServerMetricsResponse\"\x1d\x8a\xb5\x18\x19\n" +
 	"\x0fmetrics-history\x10\x01\x18\x018\x02@\x01\x12c\n" +
 	"\tListUsage\x12\x1a.argon.v1.ListUsageRequest\x1a\x1b.argon.v1.ListUsageResponse\"\x1d\x8a\xb5\x18\x19\n" +
-	"\x0fmetrics-history\x10\x01\x18\x018\x04@\x01\x12g\n" +
-	"\vPushSamples\x12\x1c.argon.v1.PushSamplesRequest\x1a\x1d.argon.v1.PushSamplesResponse\"\x1b\x8a\xb5\x18\x17\n" +
-	"\x0fmetrics-history\x10\a\x18\x03 \x01\x12h\n" +
-	"\fFetchSamples\x12\x1d.argon.v1.FetchSamplesRequest\x1a\x1e.argon.v1.FetchSamplesResponse\"\x19\x8a\xb5\x18\x15\n" +
-	"\x0fmetrics-history\x10\x01\x18\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x0fmetrics-history\x10\x01\x18\x018\x04@\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_metrics_service_proto_rawDescOnce sync.Once
@@ -869,50 +592,38 @@ func file_argon_v1_metrics_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_metrics_service_proto_rawDescData
 }
 
-var file_argon_v1_metrics_service_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_argon_v1_metrics_service_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_argon_v1_metrics_service_proto_goTypes = []any{
 	(*Sample)(nil),                     // 0: argon.v1.Sample
-	(*Series)(nil),                     // 1: argon.v1.Series
-	(*UsageView)(nil),                  // 2: argon.v1.UsageView
-	(*GetWorkloadMetricsRequest)(nil),  // 3: argon.v1.GetWorkloadMetricsRequest
-	(*GetWorkloadMetricsResponse)(nil), // 4: argon.v1.GetWorkloadMetricsResponse
-	(*GetServerMetricsRequest)(nil),    // 5: argon.v1.GetServerMetricsRequest
-	(*GetServerMetricsResponse)(nil),   // 6: argon.v1.GetServerMetricsResponse
-	(*ListUsageRequest)(nil),           // 7: argon.v1.ListUsageRequest
-	(*ListUsageResponse)(nil),          // 8: argon.v1.ListUsageResponse
-	(*PushSamplesRequest)(nil),         // 9: argon.v1.PushSamplesRequest
-	(*PushSamplesResponse)(nil),        // 10: argon.v1.PushSamplesResponse
-	(*FetchSamplesRequest)(nil),        // 11: argon.v1.FetchSamplesRequest
-	(*FetchSamplesResponse)(nil),       // 12: argon.v1.FetchSamplesResponse
-	(*durationpb.Duration)(nil),        // 13: google.protobuf.Duration
+	(*UsageView)(nil),                  // 1: argon.v1.UsageView
+	(*GetWorkloadMetricsRequest)(nil),  // 2: argon.v1.GetWorkloadMetricsRequest
+	(*GetWorkloadMetricsResponse)(nil), // 3: argon.v1.GetWorkloadMetricsResponse
+	(*GetServerMetricsRequest)(nil),    // 4: argon.v1.GetServerMetricsRequest
+	(*GetServerMetricsResponse)(nil),   // 5: argon.v1.GetServerMetricsResponse
+	(*ListUsageRequest)(nil),           // 6: argon.v1.ListUsageRequest
+	(*ListUsageResponse)(nil),          // 7: argon.v1.ListUsageResponse
+	(*durationpb.Duration)(nil),        // 8: google.protobuf.Duration
 }
 var file_argon_v1_metrics_service_proto_depIdxs = []int32{
-	0,  // 0: argon.v1.Series.samples:type_name -> argon.v1.Sample
-	0,  // 1: argon.v1.UsageView.sample:type_name -> argon.v1.Sample
-	13, // 2: argon.v1.GetWorkloadMetricsRequest.range:type_name -> google.protobuf.Duration
-	0,  // 3: argon.v1.GetWorkloadMetricsResponse.samples:type_name -> argon.v1.Sample
-	13, // 4: argon.v1.GetWorkloadMetricsResponse.step:type_name -> google.protobuf.Duration
-	13, // 5: argon.v1.GetServerMetricsRequest.range:type_name -> google.protobuf.Duration
-	0,  // 6: argon.v1.GetServerMetricsResponse.samples:type_name -> argon.v1.Sample
-	13, // 7: argon.v1.GetServerMetricsResponse.step:type_name -> google.protobuf.Duration
-	2,  // 8: argon.v1.ListUsageResponse.usage:type_name -> argon.v1.UsageView
-	1,  // 9: argon.v1.PushSamplesRequest.series:type_name -> argon.v1.Series
-	1,  // 10: argon.v1.FetchSamplesResponse.series:type_name -> argon.v1.Series
-	3,  // 11: argon.v1.MetricsService.GetWorkloadMetrics:input_type -> argon.v1.GetWorkloadMetricsRequest
-	5,  // 12: argon.v1.MetricsService.GetServerMetrics:input_type -> argon.v1.GetServerMetricsRequest
-	7,  // 13: argon.v1.MetricsService.ListUsage:input_type -> argon.v1.ListUsageRequest
-	9,  // 14: argon.v1.MetricsService.PushSamples:input_type -> argon.v1.PushSamplesRequest
-	11, // 15: argon.v1.MetricsService.FetchSamples:input_type -> argon.v1.FetchSamplesRequest
-	4,  // 16: argon.v1.MetricsService.GetWorkloadMetrics:output_type -> argon.v1.GetWorkloadMetricsResponse
-	6,  // 17: argon.v1.MetricsService.GetServerMetrics:output_type -> argon.v1.GetServerMetricsResponse
-	8,  // 18: argon.v1.MetricsService.ListUsage:output_type -> argon.v1.ListUsageResponse
-	10, // 19: argon.v1.MetricsService.PushSamples:output_type -> argon.v1.PushSamplesResponse
-	12, // 20: argon.v1.MetricsService.FetchSamples:output_type -> argon.v1.FetchSamplesResponse
-	16, // [16:21] is the sub-list for method output_type
-	11, // [11:16] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	0,  // 0: argon.v1.UsageView.sample:type_name -> argon.v1.Sample
+	8,  // 1: argon.v1.GetWorkloadMetricsRequest.range:type_name -> google.protobuf.Duration
+	0,  // 2: argon.v1.GetWorkloadMetricsResponse.samples:type_name -> argon.v1.Sample
+	8,  // 3: argon.v1.GetWorkloadMetricsResponse.step:type_name -> google.protobuf.Duration
+	8,  // 4: argon.v1.GetServerMetricsRequest.range:type_name -> google.protobuf.Duration
+	0,  // 5: argon.v1.GetServerMetricsResponse.samples:type_name -> argon.v1.Sample
+	8,  // 6: argon.v1.GetServerMetricsResponse.step:type_name -> google.protobuf.Duration
+	1,  // 7: argon.v1.ListUsageResponse.usage:type_name -> argon.v1.UsageView
+	2,  // 8: argon.v1.MetricsService.GetWorkloadMetrics:input_type -> argon.v1.GetWorkloadMetricsRequest
+	4,  // 9: argon.v1.MetricsService.GetServerMetrics:input_type -> argon.v1.GetServerMetricsRequest
+	6,  // 10: argon.v1.MetricsService.ListUsage:input_type -> argon.v1.ListUsageRequest
+	3,  // 11: argon.v1.MetricsService.GetWorkloadMetrics:output_type -> argon.v1.GetWorkloadMetricsResponse
+	5,  // 12: argon.v1.MetricsService.GetServerMetrics:output_type -> argon.v1.GetServerMetricsResponse
+	7,  // 13: argon.v1.MetricsService.ListUsage:output_type -> argon.v1.ListUsageResponse
+	11, // [11:14] is the sub-list for method output_type
+	8,  // [8:11] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_metrics_service_proto_init() }
@@ -927,7 +638,7 @@ func file_argon_v1_metrics_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_metrics_service_proto_rawDesc), len(file_argon_v1_metrics_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

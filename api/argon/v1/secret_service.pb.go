@@ -141,200 +141,6 @@ func (x *RotateSecretKeyResponse) GetFrom() string {
 	return ""
 }
 
-type FetchSecretKeyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FetchSecretKeyRequest) Reset() {
-	*x = FetchSecretKeyRequest{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FetchSecretKeyRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FetchSecretKeyRequest) ProtoMessage() {}
-
-func (x *FetchSecretKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FetchSecretKeyRequest.ProtoReflect.Descriptor instead.
-func (*FetchSecretKeyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *FetchSecretKeyRequest) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-type FetchSecretKeyResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FetchSecretKeyResponse) Reset() {
-	*x = FetchSecretKeyResponse{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FetchSecretKeyResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FetchSecretKeyResponse) ProtoMessage() {}
-
-func (x *FetchSecretKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FetchSecretKeyResponse.ProtoReflect.Descriptor instead.
-func (*FetchSecretKeyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *FetchSecretKeyResponse) GetKey() []byte {
-	if x != nil {
-		return x.Key
-	}
-	return nil
-}
-
-type FetchSecretValueRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The machine that uses the secret.
-	MachineId string `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
-	// The secret's name and version, as in the machine's SecretRef.
-	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FetchSecretValueRequest) Reset() {
-	*x = FetchSecretValueRequest{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FetchSecretValueRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FetchSecretValueRequest) ProtoMessage() {}
-
-func (x *FetchSecretValueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FetchSecretValueRequest.ProtoReflect.Descriptor instead.
-func (*FetchSecretValueRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *FetchSecretValueRequest) GetMachineId() string {
-	if x != nil {
-		return x.MachineId
-	}
-	return ""
-}
-
-func (x *FetchSecretValueRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *FetchSecretValueRequest) GetVersion() uint32 {
-	if x != nil {
-		return x.Version
-	}
-	return 0
-}
-
-type FetchSecretValueResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Value         []byte                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FetchSecretValueResponse) Reset() {
-	*x = FetchSecretValueResponse{}
-	mi := &file_argon_v1_secret_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FetchSecretValueResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FetchSecretValueResponse) ProtoMessage() {}
-
-func (x *FetchSecretValueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FetchSecretValueResponse.ProtoReflect.Descriptor instead.
-func (*FetchSecretValueResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *FetchSecretValueResponse) GetValue() []byte {
-	if x != nil {
-		return x.Value
-	}
-	return nil
-}
-
 var File_argon_v1_secret_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_secret_service_proto_rawDesc = "" +
@@ -346,26 +152,10 @@ const file_argon_v1_secret_service_proto_rawDesc = "" +
 	"\twaits_for\x18\x01 \x03(\tR\bwaitsFor\x12!\n" +
 	"\fsecrets_left\x18\x02 \x01(\rR\vsecretsLeft\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\bR\x04done\x12\x12\n" +
-	"\x04from\x18\x04 \x01(\tR\x04from\"'\n" +
-	"\x15FetchSecretKeyRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"/\n" +
-	"\x16FetchSecretKeyResponse\x12\x15\n" +
-	"\x03key\x18\x01 \x01(\fB\x03\x80\x01\x01R\x03key\"f\n" +
-	"\x17FetchSecretValueRequest\x12\x1d\n" +
-	"\n" +
-	"machine_id\x18\x01 \x01(\tR\tmachineId\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\rR\aversion\"5\n" +
-	"\x18FetchSecretValueResponse\x12\x19\n" +
-	"\x05value\x18\x01 \x01(\fB\x03\x80\x01\x01R\x05value2\xe2\x02\n" +
+	"\x04from\x18\x04 \x01(\tR\x04from2\x7f\n" +
 	"\rSecretService\x12n\n" +
 	"\x0fRotateSecretKey\x12 .argon.v1.RotateSecretKeyRequest\x1a!.argon.v1.RotateSecretKeyResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06secret\x10\a\x18\x018\x02@\x040\x01\x12e\n" +
-	"\x0eFetchSecretKey\x12\x1f.argon.v1.FetchSecretKeyRequest\x1a .argon.v1.FetchSecretKeyResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06secret\x10\x03\x18\x03\x12z\n" +
-	"\x10FetchSecretValue\x12!.argon.v1.FetchSecretValueRequest\x1a\".argon.v1.FetchSecretValueResponse\"\x1f\x8a\xb5\x18\x1b\n" +
-	"\amachine\x10\x03\x18\x03 \x022\n" +
-	"machine_idB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x06secret\x10\a\x18\x018\x02@\x040\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_secret_service_proto_rawDescOnce sync.Once
@@ -379,24 +169,16 @@ func file_argon_v1_secret_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_secret_service_proto_rawDescData
 }
 
-var file_argon_v1_secret_service_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_argon_v1_secret_service_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_argon_v1_secret_service_proto_goTypes = []any{
-	(*RotateSecretKeyRequest)(nil),   // 0: argon.v1.RotateSecretKeyRequest
-	(*RotateSecretKeyResponse)(nil),  // 1: argon.v1.RotateSecretKeyResponse
-	(*FetchSecretKeyRequest)(nil),    // 2: argon.v1.FetchSecretKeyRequest
-	(*FetchSecretKeyResponse)(nil),   // 3: argon.v1.FetchSecretKeyResponse
-	(*FetchSecretValueRequest)(nil),  // 4: argon.v1.FetchSecretValueRequest
-	(*FetchSecretValueResponse)(nil), // 5: argon.v1.FetchSecretValueResponse
+	(*RotateSecretKeyRequest)(nil),  // 0: argon.v1.RotateSecretKeyRequest
+	(*RotateSecretKeyResponse)(nil), // 1: argon.v1.RotateSecretKeyResponse
 }
 var file_argon_v1_secret_service_proto_depIdxs = []int32{
 	0, // 0: argon.v1.SecretService.RotateSecretKey:input_type -> argon.v1.RotateSecretKeyRequest
-	2, // 1: argon.v1.SecretService.FetchSecretKey:input_type -> argon.v1.FetchSecretKeyRequest
-	4, // 2: argon.v1.SecretService.FetchSecretValue:input_type -> argon.v1.FetchSecretValueRequest
-	1, // 3: argon.v1.SecretService.RotateSecretKey:output_type -> argon.v1.RotateSecretKeyResponse
-	3, // 4: argon.v1.SecretService.FetchSecretKey:output_type -> argon.v1.FetchSecretKeyResponse
-	5, // 5: argon.v1.SecretService.FetchSecretValue:output_type -> argon.v1.FetchSecretValueResponse
-	3, // [3:6] is the sub-list for method output_type
-	0, // [0:3] is the sub-list for method input_type
+	1, // 1: argon.v1.SecretService.RotateSecretKey:output_type -> argon.v1.RotateSecretKeyResponse
+	1, // [1:2] is the sub-list for method output_type
+	0, // [0:1] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
 	0, // [0:0] is the sub-list for extension extendee
 	0, // [0:0] is the sub-list for field type_name
@@ -414,7 +196,7 @@ func file_argon_v1_secret_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_secret_service_proto_rawDesc), len(file_argon_v1_secret_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   2,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -24,66 +24,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// HostResourceType is the type of a HostResource.
-type HostResourceType int32
-
-const (
-	HostResourceType_HOST_RESOURCE_TYPE_UNSPECIFIED HostResourceType = 0
-	// A replica of a volume.
-	HostResourceType_HOST_RESOURCE_TYPE_REPLICA HostResourceType = 1
-	// The process of a guest or a container.
-	HostResourceType_HOST_RESOURCE_TYPE_PROCESS HostResourceType = 2
-	// A share that is mounted on the server.
-	HostResourceType_HOST_RESOURCE_TYPE_MOUNT HostResourceType = 3
-	// The NBD socket of a volume, or the socket directory of a guest.
-	HostResourceType_HOST_RESOURCE_TYPE_SOCKET HostResourceType = 4
-)
-
-// Enum value maps for HostResourceType.
-var (
-	HostResourceType_name = map[int32]string{
-		0: "HOST_RESOURCE_TYPE_UNSPECIFIED",
-		1: "HOST_RESOURCE_TYPE_REPLICA",
-		2: "HOST_RESOURCE_TYPE_PROCESS",
-		3: "HOST_RESOURCE_TYPE_MOUNT",
-		4: "HOST_RESOURCE_TYPE_SOCKET",
-	}
-	HostResourceType_value = map[string]int32{
-		"HOST_RESOURCE_TYPE_UNSPECIFIED": 0,
-		"HOST_RESOURCE_TYPE_REPLICA":     1,
-		"HOST_RESOURCE_TYPE_PROCESS":     2,
-		"HOST_RESOURCE_TYPE_MOUNT":       3,
-		"HOST_RESOURCE_TYPE_SOCKET":      4,
-	}
-)
-
-func (x HostResourceType) Enum() *HostResourceType {
-	p := new(HostResourceType)
-	*p = x
-	return p
-}
-
-func (x HostResourceType) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (HostResourceType) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_server_service_proto_enumTypes[0].Descriptor()
-}
-
-func (HostResourceType) Type() protoreflect.EnumType {
-	return &file_argon_v1_server_service_proto_enumTypes[0]
-}
-
-func (x HostResourceType) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use HostResourceType.Descriptor instead.
-func (HostResourceType) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{0}
-}
-
 type AddDiskRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Server string                 `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
@@ -1625,103 +1565,6 @@ func (x *DiscoverServersResponse) GetDiscovered() []*ServerEndpoint {
 	return nil
 }
 
-type IntroduceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Self          *ServerEndpoint        `protobuf:"bytes,1,opt,name=self,proto3" json:"self,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *IntroduceRequest) Reset() {
-	*x = IntroduceRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[21]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *IntroduceRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*IntroduceRequest) ProtoMessage() {}
-
-func (x *IntroduceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[21]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use IntroduceRequest.ProtoReflect.Descriptor instead.
-func (*IntroduceRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{21}
-}
-
-func (x *IntroduceRequest) GetSelf() *ServerEndpoint {
-	if x != nil {
-		return x.Self
-	}
-	return nil
-}
-
-type IntroduceResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Self  *ServerEndpoint        `protobuf:"bytes,1,opt,name=self,proto3" json:"self,omitempty"`
-	// The other servers' endpoints, as far as the responding server knows them.
-	Others        []*ServerEndpoint `protobuf:"bytes,2,rep,name=others,proto3" json:"others,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *IntroduceResponse) Reset() {
-	*x = IntroduceResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[22]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *IntroduceResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*IntroduceResponse) ProtoMessage() {}
-
-func (x *IntroduceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[22]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use IntroduceResponse.ProtoReflect.Descriptor instead.
-func (*IntroduceResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{22}
-}
-
-func (x *IntroduceResponse) GetSelf() *ServerEndpoint {
-	if x != nil {
-		return x.Self
-	}
-	return nil
-}
-
-func (x *IntroduceResponse) GetOthers() []*ServerEndpoint {
-	if x != nil {
-		return x.Others
-	}
-	return nil
-}
-
 type ListServersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The maximum number of results per page, at most 1000. 0 returns all results.
@@ -1738,7 +1581,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[23]
+	mi := &file_argon_v1_server_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1750,7 +1593,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[23]
+	mi := &file_argon_v1_server_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1763,7 +1606,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListServersRequest) GetPageSize() uint32 {
@@ -1805,7 +1648,7 @@ type ListServersResponse struct {
 
 func (x *ListServersResponse) Reset() {
 	*x = ListServersResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[24]
+	mi := &file_argon_v1_server_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +1660,7 @@ func (x *ListServersResponse) String() string {
 func (*ListServersResponse) ProtoMessage() {}
 
 func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[24]
+	mi := &file_argon_v1_server_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +1673,7 @@ func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersResponse.ProtoReflect.Descriptor instead.
 func (*ListServersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListServersResponse) GetServers() []*ServerView {
@@ -1856,7 +1699,7 @@ type GetServerRequest struct {
 
 func (x *GetServerRequest) Reset() {
 	*x = GetServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[25]
+	mi := &file_argon_v1_server_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1868,7 +1711,7 @@ func (x *GetServerRequest) String() string {
 func (*GetServerRequest) ProtoMessage() {}
 
 func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[25]
+	mi := &file_argon_v1_server_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1881,7 +1724,7 @@ func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerRequest.ProtoReflect.Descriptor instead.
 func (*GetServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetServerRequest) GetName() string {
@@ -1900,7 +1743,7 @@ type GetServerResponse struct {
 
 func (x *GetServerResponse) Reset() {
 	*x = GetServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[26]
+	mi := &file_argon_v1_server_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +1755,7 @@ func (x *GetServerResponse) String() string {
 func (*GetServerResponse) ProtoMessage() {}
 
 func (x *GetServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[26]
+	mi := &file_argon_v1_server_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +1768,7 @@ func (x *GetServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerResponse.ProtoReflect.Descriptor instead.
 func (*GetServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetServerResponse) GetServer() *ServerView {
@@ -1948,7 +1791,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[27]
+	mi := &file_argon_v1_server_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1960,7 +1803,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[27]
+	mi := &file_argon_v1_server_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1973,7 +1816,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemoveServerRequest) GetName() string {
@@ -2005,7 +1848,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[28]
+	mi := &file_argon_v1_server_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2017,7 +1860,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[28]
+	mi := &file_argon_v1_server_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2030,7 +1873,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{26}
 }
 
 type ConfirmServerOffRequest struct {
@@ -2044,7 +1887,7 @@ type ConfirmServerOffRequest struct {
 
 func (x *ConfirmServerOffRequest) Reset() {
 	*x = ConfirmServerOffRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[29]
+	mi := &file_argon_v1_server_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2056,7 +1899,7 @@ func (x *ConfirmServerOffRequest) String() string {
 func (*ConfirmServerOffRequest) ProtoMessage() {}
 
 func (x *ConfirmServerOffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[29]
+	mi := &file_argon_v1_server_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2069,7 +1912,7 @@ func (x *ConfirmServerOffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmServerOffRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmServerOffRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ConfirmServerOffRequest) GetName() string {
@@ -2096,7 +1939,7 @@ type ConfirmServerOffResponse struct {
 
 func (x *ConfirmServerOffResponse) Reset() {
 	*x = ConfirmServerOffResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[30]
+	mi := &file_argon_v1_server_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2108,7 +1951,7 @@ func (x *ConfirmServerOffResponse) String() string {
 func (*ConfirmServerOffResponse) ProtoMessage() {}
 
 func (x *ConfirmServerOffResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[30]
+	mi := &file_argon_v1_server_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2121,7 +1964,7 @@ func (x *ConfirmServerOffResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmServerOffResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmServerOffResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ConfirmServerOffResponse) GetReleased() []string {
@@ -2149,7 +1992,7 @@ type DrainServerRequest struct {
 
 func (x *DrainServerRequest) Reset() {
 	*x = DrainServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[31]
+	mi := &file_argon_v1_server_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2161,7 +2004,7 @@ func (x *DrainServerRequest) String() string {
 func (*DrainServerRequest) ProtoMessage() {}
 
 func (x *DrainServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[31]
+	mi := &file_argon_v1_server_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2174,7 +2017,7 @@ func (x *DrainServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainServerRequest.ProtoReflect.Descriptor instead.
 func (*DrainServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{31}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DrainServerRequest) GetName() string {
@@ -2221,7 +2064,7 @@ type DrainServerResponse struct {
 
 func (x *DrainServerResponse) Reset() {
 	*x = DrainServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[32]
+	mi := &file_argon_v1_server_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2233,7 +2076,7 @@ func (x *DrainServerResponse) String() string {
 func (*DrainServerResponse) ProtoMessage() {}
 
 func (x *DrainServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[32]
+	mi := &file_argon_v1_server_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2246,7 +2089,7 @@ func (x *DrainServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainServerResponse.ProtoReflect.Descriptor instead.
 func (*DrainServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{32}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DrainServerResponse) GetServer() *ServerView {
@@ -2268,7 +2111,7 @@ type ActivateServerRequest struct {
 
 func (x *ActivateServerRequest) Reset() {
 	*x = ActivateServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[33]
+	mi := &file_argon_v1_server_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2280,7 +2123,7 @@ func (x *ActivateServerRequest) String() string {
 func (*ActivateServerRequest) ProtoMessage() {}
 
 func (x *ActivateServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[33]
+	mi := &file_argon_v1_server_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2293,7 +2136,7 @@ func (x *ActivateServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateServerRequest.ProtoReflect.Descriptor instead.
 func (*ActivateServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{33}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ActivateServerRequest) GetName() string {
@@ -2319,7 +2162,7 @@ type ActivateServerResponse struct {
 
 func (x *ActivateServerResponse) Reset() {
 	*x = ActivateServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[34]
+	mi := &file_argon_v1_server_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2331,7 +2174,7 @@ func (x *ActivateServerResponse) String() string {
 func (*ActivateServerResponse) ProtoMessage() {}
 
 func (x *ActivateServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[34]
+	mi := &file_argon_v1_server_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2344,7 +2187,7 @@ func (x *ActivateServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateServerResponse.ProtoReflect.Descriptor instead.
 func (*ActivateServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{34}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ActivateServerResponse) GetServer() *ServerView {
@@ -2352,230 +2195,6 @@ func (x *ActivateServerResponse) GetServer() *ServerView {
 		return x.Server
 	}
 	return nil
-}
-
-type GetNicCountersRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetNicCountersRequest) Reset() {
-	*x = GetNicCountersRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[35]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetNicCountersRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetNicCountersRequest) ProtoMessage() {}
-
-func (x *GetNicCountersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[35]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetNicCountersRequest.ProtoReflect.Descriptor instead.
-func (*GetNicCountersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{35}
-}
-
-type GetNicCountersResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of dropped packets, by the name of the NIC's device on the host.
-	SpoofedPackets map[string]uint64 `protobuf:"bytes,1,rep,name=spoofed_packets,json=spoofedPackets,proto3" json:"spoofed_packets,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *GetNicCountersResponse) Reset() {
-	*x = GetNicCountersResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[36]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetNicCountersResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetNicCountersResponse) ProtoMessage() {}
-
-func (x *GetNicCountersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[36]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetNicCountersResponse.ProtoReflect.Descriptor instead.
-func (*GetNicCountersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{36}
-}
-
-func (x *GetNicCountersResponse) GetSpoofedPackets() map[string]uint64 {
-	if x != nil {
-		return x.SpoofedPackets
-	}
-	return nil
-}
-
-type GetHostResourcesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetHostResourcesRequest) Reset() {
-	*x = GetHostResourcesRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[37]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetHostResourcesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetHostResourcesRequest) ProtoMessage() {}
-
-func (x *GetHostResourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[37]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetHostResourcesRequest.ProtoReflect.Descriptor instead.
-func (*GetHostResourcesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{37}
-}
-
-type GetHostResourcesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Resources     []*HostResource        `protobuf:"bytes,1,rep,name=resources,proto3" json:"resources,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetHostResourcesResponse) Reset() {
-	*x = GetHostResourcesResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[38]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetHostResourcesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetHostResourcesResponse) ProtoMessage() {}
-
-func (x *GetHostResourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[38]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetHostResourcesResponse.ProtoReflect.Descriptor instead.
-func (*GetHostResourcesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{38}
-}
-
-func (x *GetHostResourcesResponse) GetResources() []*HostResource {
-	if x != nil {
-		return x.Resources
-	}
-	return nil
-}
-
-// HostResource is a resource that a server holds for one workload or volume.
-type HostResource struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Type  HostResourceType       `protobuf:"varint,1,opt,name=type,proto3,enum=argon.v1.HostResourceType" json:"type,omitempty"`
-	// The ID of the machine, app instance or volume.
-	OwnerId string `protobuf:"bytes,2,opt,name=owner_id,json=ownerId,proto3" json:"owner_id,omitempty"`
-	// The ID of the replica, if the resource is a replica.
-	ReplicaId     uint32 `protobuf:"varint,3,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HostResource) Reset() {
-	*x = HostResource{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[39]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HostResource) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HostResource) ProtoMessage() {}
-
-func (x *HostResource) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[39]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HostResource.ProtoReflect.Descriptor instead.
-func (*HostResource) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{39}
-}
-
-func (x *HostResource) GetType() HostResourceType {
-	if x != nil {
-		return x.Type
-	}
-	return HostResourceType_HOST_RESOURCE_TYPE_UNSPECIFIED
-}
-
-func (x *HostResource) GetOwnerId() string {
-	if x != nil {
-		return x.OwnerId
-	}
-	return ""
-}
-
-func (x *HostResource) GetReplicaId() uint32 {
-	if x != nil {
-		return x.ReplicaId
-	}
-	return 0
 }
 
 var File_argon_v1_server_service_proto protoreflect.FileDescriptor
@@ -2708,12 +2327,7 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x17DiscoverServersResponse\x128\n" +
 	"\n" +
 	"discovered\x18\x01 \x03(\v2\x18.argon.v1.ServerEndpointR\n" +
-	"discovered\"@\n" +
-	"\x10IntroduceRequest\x12,\n" +
-	"\x04self\x18\x01 \x01(\v2\x18.argon.v1.ServerEndpointR\x04self\"s\n" +
-	"\x11IntroduceResponse\x12,\n" +
-	"\x04self\x18\x01 \x01(\v2\x18.argon.v1.ServerEndpointR\x04self\x120\n" +
-	"\x06others\x18\x02 \x03(\v2\x18.argon.v1.ServerEndpointR\x06others\"\x85\x01\n" +
+	"discovered\"\x85\x01\n" +
 	"\x12ListServersRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
@@ -2750,27 +2364,8 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"F\n" +
 	"\x16ActivateServerResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server\"\x17\n" +
-	"\x15GetNicCountersRequest\"\xba\x01\n" +
-	"\x16GetNicCountersResponse\x12]\n" +
-	"\x0fspoofed_packets\x18\x01 \x03(\v24.argon.v1.GetNicCountersResponse.SpoofedPacketsEntryR\x0espoofedPackets\x1aA\n" +
-	"\x13SpoofedPacketsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x19\n" +
-	"\x17GetHostResourcesRequest\"P\n" +
-	"\x18GetHostResourcesResponse\x124\n" +
-	"\tresources\x18\x01 \x03(\v2\x16.argon.v1.HostResourceR\tresources\"x\n" +
-	"\fHostResource\x12.\n" +
-	"\x04type\x18\x01 \x01(\x0e2\x1a.argon.v1.HostResourceTypeR\x04type\x12\x19\n" +
-	"\bowner_id\x18\x02 \x01(\tR\aownerId\x12\x1d\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\xe0\n" +
 	"\n" +
-	"replica_id\x18\x03 \x01(\rR\treplicaId*\xb3\x01\n" +
-	"\x10HostResourceType\x12\"\n" +
-	"\x1eHOST_RESOURCE_TYPE_UNSPECIFIED\x10\x00\x12\x1e\n" +
-	"\x1aHOST_RESOURCE_TYPE_REPLICA\x10\x01\x12\x1e\n" +
-	"\x1aHOST_RESOURCE_TYPE_PROCESS\x10\x02\x12\x1c\n" +
-	"\x18HOST_RESOURCE_TYPE_MOUNT\x10\x03\x12\x1d\n" +
-	"\x19HOST_RESOURCE_TYPE_SOCKET\x10\x042\x8e\r\n" +
 	"\rServerService\x12b\n" +
 	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\"\x16\x8a\xb5\x18\x12\n" +
 	"\x06server\x10\x01\x18\x01 \x018\x04@\x01\x12\\\n" +
@@ -2789,19 +2384,13 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x0eSetServerRoles\x12\x1f.argon.v1.SetServerRolesRequest\x1a .argon.v1.SetServerRolesResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06server\x10\a\x18\x018\x02@\x04\x12h\n" +
 	"\x0fDiscoverServers\x12 .argon.v1.DiscoverServersRequest\x1a!.argon.v1.DiscoverServersResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\x05\x18\x02\x12X\n" +
-	"\tIntroduce\x12\x1a.argon.v1.IntroduceRequest\x1a\x1b.argon.v1.IntroduceResponse\"\x12\x8a\xb5\x18\x0e\n" +
-	"\x06server\x10\x01\x18\x03 \x01\x12V\n" +
+	"\x06server\x10\x05\x18\x02\x12V\n" +
 	"\aReadLog\x12\x18.argon.v1.ReadLogRequest\x1a\x19.argon.v1.ReadLogResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06server\x10\x02\x18\x018\x02@\x020\x01\x12Y\n" +
 	"\bDiagnose\x12\x19.argon.v1.DiagnoseRequest\x1a\x1a.argon.v1.DiagnoseResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06server\x10\x03\x18\x018\x02@\x040\x01\x12Z\n" +
 	"\tFindRoute\x12\x1a.argon.v1.FindRouteRequest\x1a\x1b.argon.v1.FindRouteResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06server\x10\x01\x18\x018\x02@\x01\x12e\n" +
-	"\x0eGetNicCounters\x12\x1f.argon.v1.GetNicCountersRequest\x1a .argon.v1.GetNicCountersResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\x01\x18\x03\x12k\n" +
-	"\x10GetHostResources\x12!.argon.v1.GetHostResourcesRequest\x1a\".argon.v1.GetHostResourcesResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\x01\x18\x03\x12T\n" +
+	"\x06server\x10\x01\x18\x018\x02@\x01\x12T\n" +
 	"\aAddDisk\x12\x18.argon.v1.AddDiskRequest\x1a\x19.argon.v1.AddDiskResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06server\x10\a\x18\x018\x02@\x04\x12T\n" +
 	"\aSetDisk\x12\x18.argon.v1.SetDiskRequest\x1a\x19.argon.v1.SetDiskResponse\"\x14\x8a\xb5\x18\x10\n" +
@@ -2819,130 +2408,108 @@ func file_argon_v1_server_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_service_proto_rawDescData
 }
 
-var file_argon_v1_server_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_argon_v1_server_service_proto_goTypes = []any{
-	(HostResourceType)(0),            // 0: argon.v1.HostResourceType
-	(*AddDiskRequest)(nil),           // 1: argon.v1.AddDiskRequest
-	(*AddDiskResponse)(nil),          // 2: argon.v1.AddDiskResponse
-	(*DiskLabel)(nil),                // 3: argon.v1.DiskLabel
-	(*FoundReplica)(nil),             // 4: argon.v1.FoundReplica
-	(*SetDiskRequest)(nil),           // 5: argon.v1.SetDiskRequest
-	(*SetDiskResponse)(nil),          // 6: argon.v1.SetDiskResponse
-	(*DiskView)(nil),                 // 7: argon.v1.DiskView
-	(*FindRouteRequest)(nil),         // 8: argon.v1.FindRouteRequest
-	(*FindRouteResponse)(nil),        // 9: argon.v1.FindRouteResponse
-	(*DiagnoseRequest)(nil),          // 10: argon.v1.DiagnoseRequest
-	(*DiagnoseResponse)(nil),         // 11: argon.v1.DiagnoseResponse
-	(*ServerView)(nil),               // 12: argon.v1.ServerView
-	(*ServerEndpoint)(nil),           // 13: argon.v1.ServerEndpoint
-	(*ReadLogRequest)(nil),           // 14: argon.v1.ReadLogRequest
-	(*ReadLogResponse)(nil),          // 15: argon.v1.ReadLogResponse
-	(*SetServerRequest)(nil),         // 16: argon.v1.SetServerRequest
-	(*SetServerRolesRequest)(nil),    // 17: argon.v1.SetServerRolesRequest
-	(*SetServerRolesResponse)(nil),   // 18: argon.v1.SetServerRolesResponse
-	(*SetServerResponse)(nil),        // 19: argon.v1.SetServerResponse
-	(*DiscoverServersRequest)(nil),   // 20: argon.v1.DiscoverServersRequest
-	(*DiscoverServersResponse)(nil),  // 21: argon.v1.DiscoverServersResponse
-	(*IntroduceRequest)(nil),         // 22: argon.v1.IntroduceRequest
-	(*IntroduceResponse)(nil),        // 23: argon.v1.IntroduceResponse
-	(*ListServersRequest)(nil),       // 24: argon.v1.ListServersRequest
-	(*ListServersResponse)(nil),      // 25: argon.v1.ListServersResponse
-	(*GetServerRequest)(nil),         // 26: argon.v1.GetServerRequest
-	(*GetServerResponse)(nil),        // 27: argon.v1.GetServerResponse
-	(*RemoveServerRequest)(nil),      // 28: argon.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),     // 29: argon.v1.RemoveServerResponse
-	(*ConfirmServerOffRequest)(nil),  // 30: argon.v1.ConfirmServerOffRequest
-	(*ConfirmServerOffResponse)(nil), // 31: argon.v1.ConfirmServerOffResponse
-	(*DrainServerRequest)(nil),       // 32: argon.v1.DrainServerRequest
-	(*DrainServerResponse)(nil),      // 33: argon.v1.DrainServerResponse
-	(*ActivateServerRequest)(nil),    // 34: argon.v1.ActivateServerRequest
-	(*ActivateServerResponse)(nil),   // 35: argon.v1.ActivateServerResponse
-	(*GetNicCountersRequest)(nil),    // 36: argon.v1.GetNicCountersRequest
-	(*GetNicCountersResponse)(nil),   // 37: argon.v1.GetNicCountersResponse
-	(*GetHostResourcesRequest)(nil),  // 38: argon.v1.GetHostResourcesRequest
-	(*GetHostResourcesResponse)(nil), // 39: argon.v1.GetHostResourcesResponse
-	(*HostResource)(nil),             // 40: argon.v1.HostResource
-	nil,                              // 41: argon.v1.SetServerRequest.LabelsEntry
-	nil,                              // 42: argon.v1.GetNicCountersResponse.SpoofedPacketsEntry
-	(*Hint)(nil),                     // 43: argon.v1.Hint
-	(*Disk)(nil),                     // 44: argon.v1.Disk
-	(*DiskUsage)(nil),                // 45: argon.v1.DiskUsage
-	(CephDiskPhase)(0),               // 46: argon.v1.CephDiskPhase
-	(*Server)(nil),                   // 47: argon.v1.Server
-	(*Resources)(nil),                // 48: argon.v1.Resources
-	(*Usage)(nil),                    // 49: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),    // 50: google.protobuf.Timestamp
-	(Role)(0),                        // 51: argon.v1.Role
+	(*AddDiskRequest)(nil),           // 0: argon.v1.AddDiskRequest
+	(*AddDiskResponse)(nil),          // 1: argon.v1.AddDiskResponse
+	(*DiskLabel)(nil),                // 2: argon.v1.DiskLabel
+	(*FoundReplica)(nil),             // 3: argon.v1.FoundReplica
+	(*SetDiskRequest)(nil),           // 4: argon.v1.SetDiskRequest
+	(*SetDiskResponse)(nil),          // 5: argon.v1.SetDiskResponse
+	(*DiskView)(nil),                 // 6: argon.v1.DiskView
+	(*FindRouteRequest)(nil),         // 7: argon.v1.FindRouteRequest
+	(*FindRouteResponse)(nil),        // 8: argon.v1.FindRouteResponse
+	(*DiagnoseRequest)(nil),          // 9: argon.v1.DiagnoseRequest
+	(*DiagnoseResponse)(nil),         // 10: argon.v1.DiagnoseResponse
+	(*ServerView)(nil),               // 11: argon.v1.ServerView
+	(*ServerEndpoint)(nil),           // 12: argon.v1.ServerEndpoint
+	(*ReadLogRequest)(nil),           // 13: argon.v1.ReadLogRequest
+	(*ReadLogResponse)(nil),          // 14: argon.v1.ReadLogResponse
+	(*SetServerRequest)(nil),         // 15: argon.v1.SetServerRequest
+	(*SetServerRolesRequest)(nil),    // 16: argon.v1.SetServerRolesRequest
+	(*SetServerRolesResponse)(nil),   // 17: argon.v1.SetServerRolesResponse
+	(*SetServerResponse)(nil),        // 18: argon.v1.SetServerResponse
+	(*DiscoverServersRequest)(nil),   // 19: argon.v1.DiscoverServersRequest
+	(*DiscoverServersResponse)(nil),  // 20: argon.v1.DiscoverServersResponse
+	(*ListServersRequest)(nil),       // 21: argon.v1.ListServersRequest
+	(*ListServersResponse)(nil),      // 22: argon.v1.ListServersResponse
+	(*GetServerRequest)(nil),         // 23: argon.v1.GetServerRequest
+	(*GetServerResponse)(nil),        // 24: argon.v1.GetServerResponse
+	(*RemoveServerRequest)(nil),      // 25: argon.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),     // 26: argon.v1.RemoveServerResponse
+	(*ConfirmServerOffRequest)(nil),  // 27: argon.v1.ConfirmServerOffRequest
+	(*ConfirmServerOffResponse)(nil), // 28: argon.v1.ConfirmServerOffResponse
+	(*DrainServerRequest)(nil),       // 29: argon.v1.DrainServerRequest
+	(*DrainServerResponse)(nil),      // 30: argon.v1.DrainServerResponse
+	(*ActivateServerRequest)(nil),    // 31: argon.v1.ActivateServerRequest
+	(*ActivateServerResponse)(nil),   // 32: argon.v1.ActivateServerResponse
+	nil,                              // 33: argon.v1.SetServerRequest.LabelsEntry
+	(*Hint)(nil),                     // 34: argon.v1.Hint
+	(*Disk)(nil),                     // 35: argon.v1.Disk
+	(*DiskUsage)(nil),                // 36: argon.v1.DiskUsage
+	(CephDiskPhase)(0),               // 37: argon.v1.CephDiskPhase
+	(*Server)(nil),                   // 38: argon.v1.Server
+	(*Resources)(nil),                // 39: argon.v1.Resources
+	(*Usage)(nil),                    // 40: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),    // 41: google.protobuf.Timestamp
+	(Role)(0),                        // 42: argon.v1.Role
 }
 var file_argon_v1_server_service_proto_depIdxs = []int32{
-	3,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
-	4,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica
-	43, // 2: argon.v1.AddDiskResponse.hints:type_name -> argon.v1.Hint
-	12, // 3: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
-	44, // 4: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
-	45, // 5: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
-	46, // 6: argon.v1.DiskView.phase:type_name -> argon.v1.CephDiskPhase
-	47, // 7: argon.v1.ServerView.server:type_name -> argon.v1.Server
-	48, // 8: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
-	49, // 9: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
-	7,  // 10: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
-	43, // 11: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
-	50, // 12: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
-	41, // 13: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
-	51, // 14: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
-	12, // 15: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
-	12, // 16: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
-	13, // 17: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
-	13, // 18: argon.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
-	13, // 19: argon.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
-	13, // 20: argon.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
-	12, // 21: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
-	12, // 22: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
-	12, // 23: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
-	12, // 24: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
-	42, // 25: argon.v1.GetNicCountersResponse.spoofed_packets:type_name -> argon.v1.GetNicCountersResponse.SpoofedPacketsEntry
-	40, // 26: argon.v1.GetHostResourcesResponse.resources:type_name -> argon.v1.HostResource
-	0,  // 27: argon.v1.HostResource.type:type_name -> argon.v1.HostResourceType
-	24, // 28: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
-	26, // 29: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
-	28, // 30: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
-	30, // 31: argon.v1.ServerService.ConfirmServerOff:input_type -> argon.v1.ConfirmServerOffRequest
-	32, // 32: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
-	34, // 33: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
-	16, // 34: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
-	17, // 35: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
-	20, // 36: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
-	22, // 37: argon.v1.ServerService.Introduce:input_type -> argon.v1.IntroduceRequest
-	14, // 38: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
-	10, // 39: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
-	8,  // 40: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
-	36, // 41: argon.v1.ServerService.GetNicCounters:input_type -> argon.v1.GetNicCountersRequest
-	38, // 42: argon.v1.ServerService.GetHostResources:input_type -> argon.v1.GetHostResourcesRequest
-	1,  // 43: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
-	5,  // 44: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
-	25, // 45: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
-	27, // 46: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
-	29, // 47: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
-	31, // 48: argon.v1.ServerService.ConfirmServerOff:output_type -> argon.v1.ConfirmServerOffResponse
-	33, // 49: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
-	35, // 50: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
-	19, // 51: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
-	18, // 52: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
-	21, // 53: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
-	23, // 54: argon.v1.ServerService.Introduce:output_type -> argon.v1.IntroduceResponse
-	15, // 55: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
-	11, // 56: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
-	9,  // 57: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
-	37, // 58: argon.v1.ServerService.GetNicCounters:output_type -> argon.v1.GetNicCountersResponse
-	39, // 59: argon.v1.ServerService.GetHostResources:output_type -> argon.v1.GetHostResourcesResponse
-	2,  // 60: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
-	6,  // 61: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
-	45, // [45:62] is the sub-list for method output_type
-	28, // [28:45] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	2,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
+	3,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica
+	34, // 2: argon.v1.AddDiskResponse.hints:type_name -> argon.v1.Hint
+	11, // 3: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
+	35, // 4: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
+	36, // 5: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
+	37, // 6: argon.v1.DiskView.phase:type_name -> argon.v1.CephDiskPhase
+	38, // 7: argon.v1.ServerView.server:type_name -> argon.v1.Server
+	39, // 8: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
+	40, // 9: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
+	6,  // 10: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
+	34, // 11: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
+	41, // 12: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
+	33, // 13: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
+	42, // 14: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
+	11, // 15: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
+	11, // 16: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
+	12, // 17: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
+	11, // 18: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
+	11, // 19: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
+	11, // 20: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
+	11, // 21: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
+	21, // 22: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
+	23, // 23: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
+	25, // 24: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
+	27, // 25: argon.v1.ServerService.ConfirmServerOff:input_type -> argon.v1.ConfirmServerOffRequest
+	29, // 26: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
+	31, // 27: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
+	15, // 28: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
+	16, // 29: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
+	19, // 30: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
+	13, // 31: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
+	9,  // 32: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
+	7,  // 33: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
+	0,  // 34: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
+	4,  // 35: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
+	22, // 36: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
+	24, // 37: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
+	26, // 38: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
+	28, // 39: argon.v1.ServerService.ConfirmServerOff:output_type -> argon.v1.ConfirmServerOffResponse
+	30, // 40: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
+	32, // 41: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
+	18, // 42: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
+	17, // 43: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
+	20, // 44: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
+	14, // 45: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
+	10, // 46: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
+	8,  // 47: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
+	1,  // 48: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
+	5,  // 49: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
+	36, // [36:50] is the sub-list for method output_type
+	22, // [22:36] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_service_proto_init() }
@@ -2961,14 +2528,13 @@ func file_argon_v1_server_service_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_service_proto_rawDesc), len(file_argon_v1_server_service_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   42,
+			NumEnums:      0,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_argon_v1_server_service_proto_goTypes,
 		DependencyIndexes: file_argon_v1_server_service_proto_depIdxs,
-		EnumInfos:         file_argon_v1_server_service_proto_enumTypes,
 		MessageInfos:      file_argon_v1_server_service_proto_msgTypes,
 	}.Build()
 	File_argon_v1_server_service_proto = out.File

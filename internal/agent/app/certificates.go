@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"time"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -37,8 +38,8 @@ func (s *Services) signAtVoter(ctx context.Context, instanceID string, publicKey
 	err = peer.TryVoters(s.view.State(), func(voter *argonv1.Server) error {
 		ctx, cancel := s.view.WithTimeout(ctx, signTimeout)
 		defer cancel()
-		req := &argonv1.SignAppCertificateRequest{MachineId: instanceID, PublicKey: publicKey}
-		res, err := s.peers.AppsAt(voter).SignAppCertificate(ctx, req)
+		req := &peerv1.SignAppCertificateRequest{MachineId: instanceID, PublicKey: publicKey}
+		res, err := s.peers.PeerAt(voter).SignAppCertificate(ctx, req)
 		if err == nil {
 			signed = credential.Signed{Certificate: res.GetCertificate(), CA: res.GetCaCertificate()}
 		}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
@@ -57,11 +58,11 @@ func (c Store) Fetch(ctx context.Context, i *argonv1.Image, from []*argonv1.Serv
 }
 
 func (c Store) fetchFrom(ctx context.Context, i *argonv1.Image, s *argonv1.Server, progress func(copied, checked int64)) error {
-	images, err := c.Peers.Images(s.GetMeta().GetId())
+	images, err := c.Peers.Peer(s.GetMeta().GetId())
 	if err != nil {
 		return err
 	}
-	stream, err := images.FetchImage(ctx, &argonv1.FetchImageRequest{Id: i.GetMeta().GetId()})
+	stream, err := images.FetchImage(ctx, &peerv1.FetchImageRequest{Id: i.GetMeta().GetId()})
 	if err != nil {
 		return err
 	}

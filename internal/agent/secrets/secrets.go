@@ -12,6 +12,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -185,7 +186,7 @@ func (m *Manager) fetchSecretKey(ctx context.Context, id string) ([]byte, error)
 func (m *Manager) fetchKeyFrom(ctx context.Context, s *argonv1.Server, id string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
-	res, err := m.peers.SecretsAt(s).FetchSecretKey(ctx, &argonv1.FetchSecretKeyRequest{Id: id})
+	res, err := m.peers.PeerAt(s).FetchSecretKey(ctx, &peerv1.FetchSecretKeyRequest{Id: id})
 	if err != nil {
 		return nil, err
 	}
@@ -225,7 +226,7 @@ func (m *Manager) Resolve(ctx context.Context, of *argonv1.Machine) (f Resolved,
 func (m *Manager) secretValue(ctx context.Context, of *argonv1.Machine, use *argonv1.SecretRef) ([]byte, error) {
 	st := m.view.State()
 	if record.Confined(st.Servers.Get(m.serverID)) {
-		return m.fetchSecretValue(ctx, st, &argonv1.FetchSecretValueRequest{
+		return m.fetchSecretValue(ctx, st, &peerv1.FetchSecretValueRequest{
 			MachineId: of.GetMeta().GetId(), Name: use.GetName(), Version: use.GetVersion(),
 		})
 	}
@@ -238,11 +239,11 @@ func (m *Manager) secretValue(ctx context.Context, of *argonv1.Machine, use *arg
 
 // fetchSecretValue asks each live voter in turn, starting with the voter from which this server
 // receives its catalog updates.
-func (m *Manager) fetchSecretValue(ctx context.Context, st *catalog.State, req *argonv1.FetchSecretValueRequest) ([]byte, error) {
+func (m *Manager) fetchSecretValue(ctx context.Context, st *catalog.State, req *peerv1.FetchSecretValueRequest) ([]byte, error) {
 	err := errors.New("no voter is alive")
 	for _, voter := range peer.VotersFor(st, m.view.SourceID()) {
 		bounded, cancel := context.WithTimeout(ctx, fetchTimeout)
-		res, failed := m.peers.SecretsAt(voter).FetchSecretValue(bounded, req)
+		res, failed := m.peers.PeerAt(voter).FetchSecretValue(bounded, req)
 		cancel()
 		if failed == nil {
 			return res.GetValue(), nil

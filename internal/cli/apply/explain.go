@@ -115,6 +115,7 @@ func rulesOf(f protoreflect.FieldDescriptor) (rules []string) {
 	add(limits.GetRepeated().HasMaxItems(), "at most ", limits.GetRepeated().GetMaxItems())
 	add(schema.IsComputed(f), "chosen by Argon if empty")
 	add(schema.IsImmutable(f), "immutable")
+	add(schema.IsCreateOnly(f), "only at creation")
 	add(schema.IsSecret(f), "secret")
 	return rules
 }

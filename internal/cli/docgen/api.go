@@ -44,12 +44,13 @@ func readSchema(path string) ([]protoreflect.FileDescriptor, error) {
 		return nil, fmt.Errorf("%s contains no Argon packages", path)
 	}
 	slices.SortFunc(files, func(a, b protoreflect.FileDescriptor) int {
-		return cmp.Or(cmp.Compare(strings.Count(a.Path(), "/"), strings.Count(b.Path(), "/")), cmp.Compare(a.Path(), b.Path()))
+		return cmp.Compare(a.Path(), b.Path())
 	})
 	return files, nil
 }
 
-func isOwn(d protoreflect.Descriptor) bool { return strings.HasPrefix(string(d.FullName()), "argon.") }
+// isOwn reports whether a descriptor is part of the public API.
+func isOwn(d protoreflect.Descriptor) bool { return d.ParentFile().Package() == "argon.v1" }
 
 // apiReference returns the Markdown reference of the services, messages and enums in files.
 func apiReference(files []protoreflect.FileDescriptor) string {

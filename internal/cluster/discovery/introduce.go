@@ -15,8 +15,9 @@ import (
 	"connectrpc.com/connect"
 	"golang.org/x/sync/errgroup"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
@@ -64,7 +65,7 @@ const (
 
 // Introduce records the calling server's address, and returns the server addresses that this server
 // knows. The "who" argument is the identity in the caller's certificate.
-func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
+func (i *Introducer) Introduce(who pki.Identity, req *peerv1.IntroduceRequest) (*peerv1.IntroduceResponse, error) {
 	id := i.Identity()
 	if id.ServerID == "" {
 		return nil, identity.ErrUnconfigured
@@ -82,7 +83,7 @@ func (i *Introducer) Introduce(who pki.Identity, req *argonv1.IntroduceRequest) 
 			return nil, err
 		}
 	}
-	res := &argonv1.IntroduceResponse{Self: id.Self().Proto()}
+	res := &peerv1.IntroduceResponse{Self: id.Self().Proto()}
 	for _, w := range i.Identity().Servers {
 		res.Others = append(res.Others, w.Proto())
 	}
@@ -106,7 +107,7 @@ func (i *Introducer) Meet(ctx context.Context, addresses []string) ([]*argonv1.S
 // introduce announces this server's address to the server at hostPort, and records that server's
 // address. serverID is the expected peer. It is empty for an operator's request, which accepts any
 // server of this cluster.
-func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (*argonv1.IntroduceResponse, error) {
+func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (*peerv1.IntroduceResponse, error) {
 	id := i.Identity()
 	if id.ServerID == "" {
 		return nil, identity.ErrUnconfigured
@@ -130,8 +131,8 @@ func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (
 	direct := &http.Client{
 		Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	c := argonv1connect.NewServerServiceClient(direct, "https://"+hostPort, connect.WithReadMaxBytes(maxIntroduction))
-	res, err := c.Introduce(ctx, &argonv1.IntroduceRequest{Self: id.Self().Proto()})
+	c := peerv1connect.NewPeerServiceClient(direct, "https://"+hostPort, connect.WithReadMaxBytes(maxIntroduction))
+	res, err := c.Introduce(ctx, &peerv1.IntroduceRequest{Self: id.Self().Proto()})
 	if err != nil {
 		return nil, introductionError(hostPort, err)
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -72,5 +72,5 @@ func (r *Recorder) backfill(ctx context.Context, done map[string]bool) {
 
 func (r *Recorder) copyFrom(ctx context.Context, serverID string, span time.Duration) error {
 	req := rangeRequest(time.Now(), span)
-	return r.fetch(ctx, serverID, req, func(s *argonv1.Series) { r.Store.fill(req, s) })
+	return r.fetch(ctx, serverID, req, func(s *peerv1.Series) { r.Store.fill(req, s) })
 }

@@ -3,6 +3,7 @@ package history
 import (
 	"time"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -23,14 +24,14 @@ type reading struct {
 }
 
 // samplesSince returns one sample for each ID that is in both readings.
-func (r reading) samplesSince(previous reading) (batch []*argonv1.Series) {
+func (r reading) samplesSince(previous reading) (batch []*peerv1.Series) {
 	elapsed := r.at.Sub(previous.at)
 	for id, after := range r.counters {
 		before, ok := previous.counters[id]
 		if !ok {
 			continue
 		}
-		batch = append(batch, &argonv1.Series{Id: id, Samples: []*argonv1.Sample{{
+		batch = append(batch, &peerv1.Series{Id: id, Samples: []*argonv1.Sample{{
 			UnixSeconds:                   r.at.Truncate(FineStep).Unix(),
 			CpuCores:                      rate(before.CPUSeconds, after.CPUSeconds, elapsed),
 			MemoryBytes:                   float32(after.MemoryBytes),

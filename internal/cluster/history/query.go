@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -22,8 +23,8 @@ func MaxSpacing(span time.Duration) time.Duration {
 }
 
 // rangeRequest returns a request for the finest samples that cover the given span.
-func rangeRequest(now time.Time, span time.Duration, ids ...string) *argonv1.FetchSamplesRequest {
-	req := &argonv1.FetchSamplesRequest{Ids: ids}
+func rangeRequest(now time.Time, span time.Duration, ids ...string) *peerv1.FetchSamplesRequest {
+	req := &peerv1.FetchSamplesRequest{Ids: ids}
 	if span <= FineRange {
 		req.SinceUnixSeconds = now.Add(-span).Unix()
 	}
@@ -38,7 +39,7 @@ func (r *Recorder) Query(ctx context.Context, id string, span time.Duration) ([]
 	var wg sync.WaitGroup
 	for i, serverID := range servers {
 		wg.Go(func() {
-			errs[i] = r.fetch(ctx, serverID, rangeRequest(now, span, id), func(s *argonv1.Series) { copies[i] = s.GetSamples() })
+			errs[i] = r.fetch(ctx, serverID, rangeRequest(now, span, id), func(s *peerv1.Series) { copies[i] = s.GetSamples() })
 		})
 	}
 	wg.Wait()
@@ -69,7 +70,7 @@ func (r *Recorder) Latest(ctx context.Context, ids []string) (map[string]*argonv
 
 func (r *Recorder) fetchLatest(ctx context.Context, serverID string, ids []string, latest map[string]*argonv1.Sample) error {
 	for page := range slices.Chunk(ids, pageSize) {
-		err := r.fetch(ctx, serverID, &argonv1.FetchSamplesRequest{Ids: page, LatestOnly: true}, func(s *argonv1.Series) {
+		err := r.fetch(ctx, serverID, &peerv1.FetchSamplesRequest{Ids: page, LatestOnly: true}, func(s *peerv1.Series) {
 			for _, sample := range s.GetSamples() {
 				latest[s.GetId()] = sample
 			}
@@ -92,7 +93,7 @@ func requireOneSuccess(errs []error) error {
 }
 
 // fetch calls visit for each series that a collector returns. It advances req from page to page.
-func (r *Recorder) fetch(ctx context.Context, serverID string, req *argonv1.FetchSamplesRequest, visit func(*argonv1.Series)) error {
+func (r *Recorder) fetch(ctx context.Context, serverID string, req *peerv1.FetchSamplesRequest, visit func(*peerv1.Series)) error {
 	for {
 		res, err := r.fetchPage(ctx, serverID, req)
 		if err != nil {
@@ -109,8 +110,8 @@ func (r *Recorder) fetch(ctx context.Context, serverID string, req *argonv1.Fetc
 }
 
 func (r *Recorder) fetchPage(
-	ctx context.Context, serverID string, req *argonv1.FetchSamplesRequest,
-) (*argonv1.FetchSamplesResponse, error) {
+	ctx context.Context, serverID string, req *peerv1.FetchSamplesRequest,
+) (*peerv1.FetchSamplesResponse, error) {
 	if serverID == r.ServerID {
 		return r.Store.Fetch(time.Now(), req), nil
 	}

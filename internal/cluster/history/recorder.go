@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -36,7 +36,7 @@ type Recorder struct {
 	// with an error.
 	Read func(context.Context) (map[string]Counters, error)
 	// Peer returns a client for another server.
-	Peer func(serverID string) (argonv1connect.MetricsServiceClient, error)
+	Peer func(serverID string) (peerv1connect.PeerServiceClient, error)
 	Log  *slog.Logger
 
 	// Store is empty unless this server is a collector.
@@ -113,7 +113,7 @@ func (r *Recorder) sample(ctx context.Context) {
 }
 
 // push sends samples to all live collectors. It does not retry, because a query needs only one copy.
-func (r *Recorder) push(ctx context.Context, batch []*argonv1.Series) {
+func (r *Recorder) push(ctx context.Context, batch []*peerv1.Series) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -127,7 +127,7 @@ func (r *Recorder) push(ctx context.Context, batch []*argonv1.Series) {
 	wg.Wait()
 }
 
-func (r *Recorder) pushTo(ctx context.Context, serverID string, batch []*argonv1.Series) error {
+func (r *Recorder) pushTo(ctx context.Context, serverID string, batch []*peerv1.Series) error {
 	if serverID == r.ServerID {
 		for _, s := range batch {
 			r.Store.Add(time.Now(), s.GetId(), s.GetSamples()[0])
@@ -138,6 +138,6 @@ func (r *Recorder) pushTo(ctx context.Context, serverID string, batch []*argonv1
 	if err != nil {
 		return err
 	}
-	_, err = collector.PushSamples(ctx, &argonv1.PushSamplesRequest{Series: batch})
+	_, err = collector.PushSamples(ctx, &peerv1.PushSamplesRequest{Series: batch})
 	return err
 }

@@ -11,8 +11,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -60,7 +61,7 @@ func (c *testCluster) start(id string) {
 	synctest.Wait()
 }
 
-func (c *testCluster) peer(id string) (argonv1connect.MetricsServiceClient, error) {
+func (c *testCluster) peer(id string) (peerv1connect.PeerServiceClient, error) {
 	r, ok := c.reachable.Load(id)
 	if !ok {
 		return nil, net.ErrClosed
@@ -70,15 +71,15 @@ func (c *testCluster) peer(id string) (argonv1connect.MetricsServiceClient, erro
 
 // directClient calls a recorder without a socket, which would stop synctest's clock.
 type directClient struct {
-	argonv1connect.MetricsServiceClient
+	peerv1connect.PeerServiceClient
 	r *Recorder
 }
 
-func (d directClient) PushSamples(ctx context.Context, req *argonv1.PushSamplesRequest) (*argonv1.PushSamplesResponse, error) {
+func (d directClient) PushSamples(ctx context.Context, req *peerv1.PushSamplesRequest) (*peerv1.PushSamplesResponse, error) {
 	return nil, d.r.pushTo(ctx, d.r.ServerID, req.GetSeries())
 }
 
-func (d directClient) FetchSamples(_ context.Context, req *argonv1.FetchSamplesRequest) (*argonv1.FetchSamplesResponse, error) {
+func (d directClient) FetchSamples(_ context.Context, req *peerv1.FetchSamplesRequest) (*peerv1.FetchSamplesResponse, error) {
 	return d.r.Store.Fetch(time.Now(), req), nil
 }
 

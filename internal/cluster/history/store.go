@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -65,27 +66,27 @@ func (s *Store) sum(at time.Time, id string, memberIDs []string) {
 
 // Fetch returns one page of series in ID order. A request with a start time or for the latest sample
 // returns fine samples. Any other request returns all coarse samples.
-func (s *Store) Fetch(now time.Time, req *argonv1.FetchSamplesRequest) *argonv1.FetchSamplesResponse {
+func (s *Store) Fetch(now time.Time, req *peerv1.FetchSamplesRequest) *peerv1.FetchSamplesResponse {
 	ids := slices.Clone(req.GetIds())
 	if len(ids) == 0 {
 		ids = s.ids()
 	}
 	ids = slices.DeleteFunc(ids, func(id string) bool { return id <= req.GetAfterId() })
 	slices.Sort(ids)
-	res := &argonv1.FetchSamplesResponse{}
+	res := &peerv1.FetchSamplesResponse{}
 	for _, id := range ids {
 		if len(res.Series) == pageSize {
 			res.More = true
 			break
 		}
 		if samples := s.read(now, id, req); len(samples) > 0 {
-			res.Series = append(res.Series, &argonv1.Series{Id: id, Samples: samples})
+			res.Series = append(res.Series, &peerv1.Series{Id: id, Samples: samples})
 		}
 	}
 	return res
 }
 
-func (s *Store) read(now time.Time, id string, req *argonv1.FetchSamplesRequest) (samples []*argonv1.Sample) {
+func (s *Store) read(now time.Time, id string, req *peerv1.FetchSamplesRequest) (samples []*argonv1.Sample) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.series[id] == nil {
@@ -104,7 +105,7 @@ func (s *Store) read(now time.Time, id string, req *argonv1.FetchSamplesRequest)
 	return samples
 }
 
-func ringFor(s *series, req *argonv1.FetchSamplesRequest) ring {
+func ringFor(s *series, req *peerv1.FetchSamplesRequest) ring {
 	if req.GetSinceUnixSeconds() != 0 || req.GetLatestOnly() {
 		return s.fine()
 	}
@@ -112,7 +113,7 @@ func ringFor(s *series, req *argonv1.FetchSamplesRequest) ring {
 }
 
 // fill adds the missing samples from a series that another collector has returned for req.
-func (s *Store) fill(req *argonv1.FetchSamplesRequest, fetched *argonv1.Series) {
+func (s *Store) fill(req *peerv1.FetchSamplesRequest, fetched *peerv1.Series) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := ringFor(s.ensure(fetched.GetId()), req)

@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -43,14 +44,14 @@ func TestRetentionAndAverages(t *testing.T) {
 	if len(coarse) != 144 || slices.ContainsFunc(coarse, func(s *argonv1.Sample) bool { return s.GetCpuCores() != 2 }) {
 		t.Errorf("got %v, want 144 coarse samples of 2 cores", coarse)
 	}
-	latest := &argonv1.FetchSamplesRequest{LatestOnly: true}
+	latest := &peerv1.FetchSamplesRequest{LatestOnly: true}
 	if got := s.read(now, "m", latest); len(got) != 1 || got[0].GetUnixSeconds() != now.Unix() {
 		t.Errorf("latest sample = %v", got)
 	}
 	if got := s.read(now.Add(2*staleAfter), "m", latest); got != nil {
 		t.Errorf("got stale sample %v", got)
 	}
-	if got := s.read(now.Add(CoarseRange), "m", &argonv1.FetchSamplesRequest{}); got != nil {
+	if got := s.read(now.Add(CoarseRange), "m", &peerv1.FetchSamplesRequest{}); got != nil {
 		t.Errorf("got expired samples %v", got)
 	}
 }
@@ -70,7 +71,7 @@ func TestFetchPages(t *testing.T) {
 	for i := range want {
 		r.Store.Add(time.Now(), strconv.Itoa(i), nil)
 	}
-	if err := r.fetch(t.Context(), "a", &argonv1.FetchSamplesRequest{}, func(*argonv1.Series) { got++ }); err != nil || got != want {
+	if err := r.fetch(t.Context(), "a", &peerv1.FetchSamplesRequest{}, func(*peerv1.Series) { got++ }); err != nil || got != want {
 		t.Errorf("got %d series and error %v, want %d series", got, err, want)
 	}
 }

@@ -14,8 +14,8 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/multipath"
@@ -97,17 +97,14 @@ func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 		defer cancel()
 		return p.paths.Dial(ctx, address, alternate)
 	}
-	c := &peerClient{url: at, alternate: alternate, http: &http.Client{Transport: client.WithCancellation(&http.Transport{
+	c := &peerClient{url: at, alternate: alternate, http: httpClient(client.WithCancellation(&http.Transport{
 		DialContext:         dial,
 		TLSClientConfig:     p.config(serverID),
 		TLSHandshakeTimeout: HandshakeTimeout,
 		IdleConnTimeout:     IdleTimeout,
 		Protocols:           &protocols,
 		HTTP2:               &http.HTTP2Config{SendPingTimeout: PingAfter, PingTimeout: PingTimeout},
-	})}}
-	// Do not follow redirects. A redirect to an http URL would bypass TLS, and could reach this
-	// server's loopback interface.
-	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	}))}
 	if p.clients == nil {
 		p.clients = map[string]*peerClient{}
 	}
@@ -115,7 +112,7 @@ func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 	return c
 }
 
-// API implements rpc.Peers.
+// API implements Directory.
 func (p *Clients) API(serverID string) (*url.URL, http.RoundTripper, error) {
 	c, err := p.api(serverID)
 	if err != nil {
@@ -128,67 +125,45 @@ func (p *Clients) API(serverID string) (*url.URL, http.RoundTripper, error) {
 // Follow opens a stream of catalog changes from the given server. See catalog.Source.
 func (p *Clients) Follow(ctx context.Context, at *argonv1.Server) (catalog.Stream, error) {
 	c := p.apiOf(at)
-	return argonv1connect.NewCatalogServiceClient(c.http, c.url).FollowCatalog(ctx)
+	return peerv1connect.NewCatalogServiceClient(c.http, c.url).FollowCatalog(ctx)
 }
 
-// service returns a client for one service of a server. It declines compressed responses, because gzip is
+// Directory finds the APIs of other servers.
+type Directory interface {
+	// API returns the base URL of a server's API, and the transport that reaches it.
+	API(serverID string) (base *url.URL, transport http.RoundTripper, err error)
+}
+
+// Service returns a client for one service of a server. It declines compressed responses, because gzip is
 // slower than the network.
-func service[C any](
-	p *Clients, serverID string, create func(connect.HTTPClient, string, ...connect.ClientOption) C,
+func Service[C any](
+	d Directory, serverID string, create func(connect.HTTPClient, string, ...connect.ClientOption) C,
+	interceptors ...connect.Interceptor,
 ) (none C, _ error) {
-	c, err := p.api(serverID)
+	base, transport, err := d.API(serverID)
 	if err != nil {
 		return none, err
 	}
-	uncompressed := connect.WithAcceptCompression("gzip", nil, nil)
-	return create(c.http, c.url, connect.WithReadMaxBytes(maxPeerResponse), uncompressed), nil
+	return create(httpClient(transport), base.String(), connect.WithInterceptors(interceptors...),
+		connect.WithReadMaxBytes(maxPeerResponse), connect.WithAcceptCompression("gzip", nil, nil)), nil
 }
 
-// Machines implements rpc.Peers.
-func (p *Clients) Machines(serverID string) (argonv1connect.MachineServiceClient, error) {
-	return service(p, serverID, argonv1connect.NewMachineServiceClient)
+// httpClient returns a client that follows no redirects. A redirect to an http URL would bypass TLS, and could reach
+// this server's loopback interface.
+func httpClient(transport http.RoundTripper) *http.Client {
+	refuse := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	return &http.Client{Transport: transport, CheckRedirect: refuse}
 }
 
-// Apps implements rpc.Peers.
-func (p *Clients) Apps(serverID string) (argonv1connect.AppServiceClient, error) {
-	return service(p, serverID, argonv1connect.NewAppServiceClient)
+// Peer returns a client for the calls that only servers make.
+func (p *Clients) Peer(serverID string) (peerv1connect.PeerServiceClient, error) {
+	return Service(p, serverID, peerv1connect.NewPeerServiceClient)
 }
 
-// Volumes implements rpc.Peers.
-func (p *Clients) Volumes(serverID string) (argonv1connect.VolumeServiceClient, error) {
-	return service(p, serverID, argonv1connect.NewVolumeServiceClient)
-}
-
-// Servers implements rpc.Peers.
-func (p *Clients) Servers(serverID string) (argonv1connect.ServerServiceClient, error) {
-	return service(p, serverID, argonv1connect.NewServerServiceClient)
-}
-
-// Images implements rpc.Peers.
-func (p *Clients) Images(serverID string) (argonv1connect.ImageServiceClient, error) {
-	return service(p, serverID, argonv1connect.NewImageServiceClient)
-}
-
-// Backups implements rpc.Peers.
-func (p *Clients) Backups(serverID string) (argonv1connect.BackupServiceClient, error) {
-	return service(p, serverID, argonv1connect.NewBackupServiceClient)
-}
-
-// Metrics returns a client for a server's MetricsService.
-func (p *Clients) Metrics(serverID string) (argonv1connect.MetricsServiceClient, error) {
-	return service(p, serverID, argonv1connect.NewMetricsServiceClient)
-}
-
-// SecretsAt returns a client for the secret service of s.
-func (p *Clients) SecretsAt(s *argonv1.Server) argonv1connect.SecretServiceClient {
+// PeerAt is like Peer, for a server whose record the caller has.
+func (p *Clients) PeerAt(s *argonv1.Server) peerv1connect.PeerServiceClient {
 	c := p.apiOf(s)
-	return argonv1connect.NewSecretServiceClient(c.http, c.url)
-}
-
-// AppsAt returns a client for the app service of s.
-func (p *Clients) AppsAt(s *argonv1.Server) argonv1connect.AppServiceClient {
-	c := p.apiOf(s)
-	return argonv1connect.NewAppServiceClient(c.http, c.url)
+	return peerv1connect.NewPeerServiceClient(c.http, c.url)
 }
 
 // DialData connects to a server's data port, and negotiates the first of the protocols that the

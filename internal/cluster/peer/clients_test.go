@@ -11,7 +11,9 @@ import (
 	"connectrpc.com/connect"
 	"go.uber.org/goleak"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -20,16 +22,16 @@ func TestPeersLimitResponses(t *testing.T) {
 		if encoding := r.Header.Get("Accept-Encoding"); encoding != "identity" {
 			t.Errorf("%s asks for a response in %s, which slows down copies", r.URL.Path, encoding)
 		}
-		connect.NewUnaryHandlerSimple(r.URL.Path, func(context.Context, *argonv1.FetchImageRequest) (*argonv1.FetchImageResponse, error) {
-			return &argonv1.FetchImageResponse{Data: make([]byte, 9<<20)}, nil
+		connect.NewUnaryHandlerSimple(r.URL.Path, func(context.Context, *peerv1.FetchImageRequest) (*peerv1.FetchImageResponse, error) {
+			return &peerv1.FetchImageResponse{Data: make([]byte, 9<<20)}, nil
 		}).ServeHTTP(w, r)
 	}))
 	// Ignore the errors. These client constructors fail only for an unknown server.
-	machines, _ := p.Machines("s")
-	apps, _ := p.Apps("s")
-	volumes, _ := p.Volumes("s")
-	servers, _ := p.Servers("s")
-	images, _ := p.Images("s")
+	machines, _ := Service(p, "s", argonv1connect.NewMachineServiceClient)
+	apps, _ := Service(p, "s", argonv1connect.NewAppServiceClient)
+	volumes, _ := Service(p, "s", argonv1connect.NewVolumeServiceClient)
+	servers, _ := Service(p, "s", argonv1connect.NewServerServiceClient)
+	images, _ := Service(p, "s", argonv1connect.NewImageServiceClient)
 	ctx := t.Context()
 	for name, err := range map[string]error{
 		"machines": errorOf(machines.ListMachines(ctx, &argonv1.ListMachinesRequest{})),
@@ -52,7 +54,7 @@ func TestPeersFollowNoRedirects(t *testing.T) {
 	internal := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the redirect was followed") }))
 	defer internal.Close()
 	p := peersOf(t, http.RedirectHandler(internal.URL, http.StatusSeeOther))
-	servers, _ := p.Servers("s")
+	servers, _ := Service(p, "s", argonv1connect.NewServerServiceClient)
 	if _, err := servers.ListServers(t.Context(), &argonv1.ListServersRequest{}); err == nil {
 		t.Error("the call succeeded")
 	}

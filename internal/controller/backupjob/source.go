@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -149,8 +150,8 @@ func (r *replicaReader) readReplica(ctx context.Context, replica *argonv1.Replic
 		defer view.Close()
 		return view.ReadAt(p, off)
 	}
-	return r.fetch(ctx, replica, p, func(ctx context.Context, there resource.BackupPeer) ([]byte, error) {
-		res, err := there.ReadSnapshot(ctx, &argonv1.ReadSnapshotRequest{
+	return r.fetch(ctx, replica, p, func(ctx context.Context, there backups.DataSource) ([]byte, error) {
+		res, err := there.ReadSnapshot(ctx, &peerv1.ReadSnapshotRequest{
 			VolumeId: r.volumeID, ReplicaId: replica.GetId(), SnapshotId: r.snapshotID, Offset: uint64(off), Length: uint64(len(p)),
 		})
 		return res.GetData(), err
@@ -160,13 +161,13 @@ func (r *replicaReader) readReplica(ctx context.Context, replica *argonv1.Replic
 // fetch fills p with the response of a replica's server.
 func (r *replicaReader) fetch(
 	ctx context.Context, replica *argonv1.Replica, p []byte,
-	call func(context.Context, resource.BackupPeer) ([]byte, error),
+	call func(context.Context, backups.DataSource) ([]byte, error),
 ) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, replicaTimeout)
 	defer cancel()
-	var there resource.BackupPeer = backups.Data{Env: r.Env}
+	var there backups.DataSource = backups.Data{Env: r.Env}
 	if replica.GetServerId() != r.ServerID {
-		if there, err = r.Peers.Backups(replica.GetServerId()); err != nil {
+		if there, err = r.Peers.Peer(replica.GetServerId()); err != nil {
 			return err
 		}
 	}
@@ -209,8 +210,8 @@ func count(b repo.Bitmap) (n int) {
 func (r *replicaReader) mapReplica(ctx context.Context, replica *argonv1.Replica, size int64, since uint64) (all repo.Bitmap, err error) {
 	for window := range volume.SplitRanges([]volume.Range{{End: size}}, backups.MapWindow) {
 		part := repo.NewBitmap(window.Len())
-		err := r.fetch(ctx, replica, part, func(ctx context.Context, there resource.BackupPeer) ([]byte, error) {
-			res, err := there.MapSnapshot(ctx, &argonv1.MapSnapshotRequest{
+		err := r.fetch(ctx, replica, part, func(ctx context.Context, there backups.DataSource) ([]byte, error) {
+			res, err := there.MapSnapshot(ctx, &peerv1.MapSnapshotRequest{
 				VolumeId: r.volumeID, ReplicaId: replica.GetId(), SnapshotId: r.snapshotID,
 				Offset: uint64(window.Start), Length: uint64(window.Len()), Since: since,
 			})

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 )
 
 // xenBootFiles maps a directory to the file that Debian's PV GRUB looks for in it: a configuration,
@@ -20,15 +20,15 @@ var kernelName = regexp.MustCompile(`^(vmlinuz-|vmlinux|bzImage)`)
 // InspectForXen looks for reasons why PV GRUB cannot boot a disk. It does not interpret the GRUB
 // configuration, so a disk without findings may still fail to boot. It has the same requirements as
 // Inspect.
-func (c Checker) InspectForXen(ctx context.Context, disk *io.SectionReader) (*argonv1.CheckXenBootResponse, error) {
+func (c Checker) InspectForXen(ctx context.Context, disk *io.SectionReader) (*peerv1.CheckXenBootResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
-	var found *argonv1.CheckXenBootResponse
+	var found *peerv1.CheckXenBootResponse
 	err := c.withFileSystems(ctx, []*io.SectionReader{disk}, func(systems []dir) { found = inspectForXen(ctx, systems) })
 	return found, err
 }
 
-func inspectForXen(ctx context.Context, systems []dir) *argonv1.CheckXenBootResponse {
+func inspectForXen(ctx context.Context, systems []dir) *peerv1.CheckXenBootResponse {
 	var hasConfig, hasKernel, pv, pvh bool
 	for _, root := range systems {
 		for _, boot := range []dir{root, root.in("boot")} {
@@ -45,7 +45,7 @@ func inspectForXen(ctx context.Context, systems []dir) *argonv1.CheckXenBootResp
 			}
 		}
 	}
-	return &argonv1.CheckXenBootResponse{LacksGrubConfig: !hasConfig, LacksPvKernel: hasKernel && !pv, LacksPvhKernel: hasKernel && !pvh}
+	return &peerv1.CheckXenBootResponse{LacksGrubConfig: !hasConfig, LacksPvKernel: hasKernel && !pv, LacksPvhKernel: hasKernel && !pvh}
 }
 
 // mayHaveXenOption reports whether a kernel configuration is unknown or allows CONFIG_XEN_<option>.

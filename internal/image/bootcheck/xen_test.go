@@ -5,13 +5,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 )
 
 func TestInspectForXen(t *testing.T) {
 	needFUSE(t)
 	const grub = "touch grub/grub.cfg vmlinuz-6; "
-	type findings = argonv1.CheckXenBootResponse
+	type findings = peerv1.CheckXenBootResponse
 	for _, tt := range []struct {
 		name, script string
 		want         *findings

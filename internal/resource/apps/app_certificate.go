@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -13,8 +13,8 @@ import (
 // call it only for instances that are assigned to that server. The RPC's declared permission
 // enforces this.
 func (s Service) SignAppCertificate(
-	_ context.Context, req *argonv1.SignAppCertificateRequest,
-) (*argonv1.SignAppCertificateResponse, error) {
+	_ context.Context, req *peerv1.SignAppCertificateRequest,
+) (*peerv1.SignAppCertificateResponse, error) {
 	id := req.GetMachineId()
 	if s.Env.View.State().Machines.Get(id).GetInstanceOf() == nil {
 		return nil, resource.Errorf(resource.ReasonNotFound, "sign certificate: %.40q is not an app instance", id)
@@ -26,5 +26,5 @@ func (s Service) SignAppCertificate(
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.SignAppCertificateResponse{Certificate: signed.Certificate, CaCertificate: signed.CA}, nil
+	return &peerv1.SignAppCertificateResponse{Certificate: signed.Certificate, CaCertificate: signed.CA}, nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -33,7 +34,7 @@ func checkRange(req rangeRequest, limit uint64) (off, length int64, err error) {
 }
 
 // MapSnapshot reports which chunks of a local replica's snapshot have data or have changed.
-func (s Data) MapSnapshot(_ context.Context, req *argonv1.MapSnapshotRequest) (*argonv1.MapSnapshotResponse, error) {
+func (s Data) MapSnapshot(_ context.Context, req *peerv1.MapSnapshotRequest) (*peerv1.MapSnapshotResponse, error) {
 	off, length, err := checkRange(req, MapWindow)
 	if err != nil {
 		return nil, err
@@ -44,11 +45,11 @@ func (s Data) MapSnapshot(_ context.Context, req *argonv1.MapSnapshotRequest) (*
 	}
 	defer view.Close()
 	bits := repo.NewBitmap(length)
-	return &argonv1.MapSnapshotResponse{Bitmap: bits}, view.Changed(req.GetSince(), off, length, repo.ChunkSize, bits)
+	return &peerv1.MapSnapshotResponse{Bitmap: bits}, view.Changed(req.GetSince(), off, length, repo.ChunkSize, bits)
 }
 
 // ReadSnapshot reads one chunk of a local replica's snapshot.
-func (s Data) ReadSnapshot(_ context.Context, req *argonv1.ReadSnapshotRequest) (*argonv1.ReadSnapshotResponse, error) {
+func (s Data) ReadSnapshot(_ context.Context, req *peerv1.ReadSnapshotRequest) (*peerv1.ReadSnapshotResponse, error) {
 	off, length, err := checkRange(req, repo.ChunkSize)
 	if err != nil {
 		return nil, err
@@ -59,7 +60,7 @@ func (s Data) ReadSnapshot(_ context.Context, req *argonv1.ReadSnapshotRequest) 
 	}
 	defer view.Close()
 	data := make([]byte, length)
-	return &argonv1.ReadSnapshotResponse{Data: data}, view.ReadAt(data, off)
+	return &peerv1.ReadSnapshotResponse{Data: data}, view.ReadAt(data, off)
 }
 
 // withSource calls use with the blob from which a volume is being restored.
@@ -81,12 +82,12 @@ func (s Data) withSource(ctx context.Context, v *argonv1.Volume, use func(contex
 }
 
 // MapRestore reports which chunks of a volume's backup have data.
-func (s Data) MapRestore(ctx context.Context, req *argonv1.MapRestoreRequest) (*argonv1.MapRestoreResponse, error) {
+func (s Data) MapRestore(ctx context.Context, req *peerv1.MapRestoreRequest) (*peerv1.MapRestoreResponse, error) {
 	off, length, err := checkRange(req, MapWindow)
 	if err != nil {
 		return nil, err
 	}
-	res := &argonv1.MapRestoreResponse{}
+	res := &peerv1.MapRestoreResponse{}
 	return res, s.withSource(ctx, s.Env.View.State().Volumes.Get(req.GetVolumeId()),
 		func(ctx context.Context, blob *repo.Blob) (err error) {
 			res.Bitmap, err = blob.Map(ctx, off, length)
@@ -95,8 +96,8 @@ func (s Data) MapRestore(ctx context.Context, req *argonv1.MapRestoreRequest) (*
 }
 
 // ReadRestore reads one chunk of a volume's backup.
-func (s Data) ReadRestore(ctx context.Context, req *argonv1.ReadRestoreRequest) (*argonv1.ReadRestoreResponse, error) {
-	res := &argonv1.ReadRestoreResponse{}
+func (s Data) ReadRestore(ctx context.Context, req *peerv1.ReadRestoreRequest) (*peerv1.ReadRestoreResponse, error) {
+	res := &peerv1.ReadRestoreResponse{}
 	return res, s.withSource(ctx, s.Env.View.State().Volumes.Get(req.GetVolumeId()), func(ctx context.Context, blob *repo.Blob) error {
 		off := int64(min(req.GetOffset(), uint64(blob.Size())))
 		res.Data = make([]byte, min(repo.ChunkSize, blob.Size()-off))
@@ -116,8 +117,8 @@ func (s RestoreSource) Map(ctx context.Context, v *argonv1.Volume, off, length i
 	err = s.call(ctx, v, func(ctx context.Context, blob *repo.Blob) (err error) {
 		bits, err = blob.Map(ctx, off, length)
 		return err
-	}, func(ctx context.Context, voter resource.BackupPeer) error {
-		res, err := voter.MapRestore(ctx, &argonv1.MapRestoreRequest{
+	}, func(ctx context.Context, voter DataSource) error {
+		res, err := voter.MapRestore(ctx, &peerv1.MapRestoreRequest{
 			VolumeId: v.GetMeta().GetId(), Offset: uint64(off), Length: uint64(length),
 		})
 		bits = res.GetBitmap()
@@ -131,8 +132,8 @@ func (s RestoreSource) Map(ctx context.Context, v *argonv1.Volume, off, length i
 func (s RestoreSource) ReadChunk(ctx context.Context, v *argonv1.Volume, p []byte, off int64) error {
 	return s.call(ctx, v, func(ctx context.Context, blob *repo.Blob) error {
 		return blob.ReadChunk(ctx, p, off)
-	}, func(ctx context.Context, voter resource.BackupPeer) error {
-		res, err := voter.ReadRestore(ctx, &argonv1.ReadRestoreRequest{VolumeId: v.GetMeta().GetId(), Offset: uint64(off)})
+	}, func(ctx context.Context, voter DataSource) error {
+		res, err := voter.ReadRestore(ctx, &peerv1.ReadRestoreRequest{VolumeId: v.GetMeta().GetId(), Offset: uint64(off)})
 		if copy(p, res.GetData()) < len(p) && err == nil {
 			return io.ErrUnexpectedEOF
 		}
@@ -142,7 +143,7 @@ func (s RestoreSource) ReadChunk(ctx context.Context, v *argonv1.Volume, p []byt
 
 func (s RestoreSource) call(
 	ctx context.Context, v *argonv1.Volume, local func(context.Context, *repo.Blob) error,
-	remote func(context.Context, resource.BackupPeer) error,
+	remote func(context.Context, DataSource) error,
 ) (err error) {
 	env := s.Env()
 	if st := env.View.State(); st.ScopeServerID == "" {
@@ -151,7 +152,7 @@ func (s RestoreSource) call(
 		err = peer.TryVoters(st, func(server *argonv1.Server) error {
 			ctx, cancel := context.WithTimeout(ctx, 2*targetTimeout)
 			defer cancel()
-			voter, err := env.Peers.Backups(server.GetMeta().GetId())
+			voter, err := env.Peers.Peer(server.GetMeta().GetId())
 			if err != nil {
 				return err
 			}
@@ -168,3 +169,11 @@ func (s RestoreSource) call(
 type damageError struct{ error }
 
 func (damageError) Is(target error) bool { return target == volume.ErrDamaged }
+
+// DataSource reads the data of backups and restores on this server or through another one.
+type DataSource interface {
+	MapSnapshot(ctx context.Context, req *peerv1.MapSnapshotRequest) (*peerv1.MapSnapshotResponse, error)
+	ReadSnapshot(ctx context.Context, req *peerv1.ReadSnapshotRequest) (*peerv1.ReadSnapshotResponse, error)
+	MapRestore(ctx context.Context, req *peerv1.MapRestoreRequest) (*peerv1.MapRestoreResponse, error)
+	ReadRestore(ctx context.Context, req *peerv1.ReadRestoreRequest) (*peerv1.ReadRestoreResponse, error)
+}

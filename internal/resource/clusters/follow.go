@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -25,7 +25,7 @@ type Catalog struct {
 
 // FollowCatalog streams the catalog records that concern the calling server, and no others.
 func (s Catalog) FollowCatalog(
-	ctx context.Context, stream resource.Stream[argonv1.FollowCatalogRequest, argonv1.FollowCatalogResponse],
+	ctx context.Context, stream resource.Stream[peerv1.FollowCatalogRequest, peerv1.FollowCatalogResponse],
 ) error {
 	if id := resource.CallerScope(ctx, s.Env.View.State()).ConfinedTo; id != "" {
 		if !s.Followers.Acquire(id, 1, MaxFollowStreams) {

@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -49,12 +50,12 @@ func readCopy(ctx context.Context, env *resource.Env, serverID, id string, write
 	if serverID == env.ServerID {
 		return env.Images.Send(ctx, id, write)
 	}
-	there, err := env.Peers.Images(serverID)
+	there, err := env.Peers.Peer(serverID)
 	if err != nil {
 		return err
 	}
-	responses, err := there.FetchImage(ctx, &argonv1.FetchImageRequest{Id: id})
-	return resource.CopyResponses(responses, err, func(r *argonv1.FetchImageResponse) error {
+	responses, err := there.FetchImage(ctx, &peerv1.FetchImageRequest{Id: id})
+	return resource.CopyResponses(responses, err, func(r *peerv1.FetchImageResponse) error {
 		return write(int64(r.GetOffset()), r.GetData())
 	})
 }

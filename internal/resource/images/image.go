@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -331,9 +332,9 @@ func appNeedingRollbackImage(st *catalog.State, imageID string) *argonv1.App {
 }
 
 // FetchImage sends an image to another server.
-func (s Service) FetchImage(ctx context.Context, req *argonv1.FetchImageRequest, stream resource.Sender[argonv1.FetchImageResponse]) error {
+func (s Service) FetchImage(ctx context.Context, req *peerv1.FetchImageRequest, stream resource.Sender[peerv1.FetchImageResponse]) error {
 	err := s.Env.Images.Send(ctx, req.GetId(), func(off int64, data []byte) error {
-		return stream.Send(&argonv1.FetchImageResponse{Offset: uint64(off), Data: data})
+		return stream.Send(&peerv1.FetchImageResponse{Offset: uint64(off), Data: data})
 	})
 	if errors.Is(err, fs.ErrNotExist) {
 		return resource.Errorf(resource.ReasonNotFound, "%s is not on this server", resource.Object{Kind: "image", Name: req.GetId()})

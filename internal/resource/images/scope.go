@@ -3,13 +3,13 @@ package images
 import (
 	"context"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // CheckImageAccess returns an error unless the given confined server may fetch the image. A server
 // that stores the image makes this call before it sends the image to a confined server.
-func (s Service) CheckImageAccess(ctx context.Context, req *argonv1.CheckImageAccessRequest) (*argonv1.CheckImageAccessResponse, error) {
+func (s Service) CheckImageAccess(ctx context.Context, req *peerv1.CheckImageAccessRequest) (*peerv1.CheckImageAccessResponse, error) {
 	st, err := s.Env.CurrentState(ctx)
 	if err != nil {
 		return nil, err
@@ -21,5 +21,5 @@ func (s Service) CheckImageAccess(ctx context.Context, req *argonv1.CheckImageAc
 	if !fetcher.Has(ref) {
 		return nil, fetcher.ErrNotAssigned(ref)
 	}
-	return &argonv1.CheckImageAccessResponse{}, nil
+	return &peerv1.CheckImageAccessResponse{}, nil
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -21,7 +22,7 @@ const xenBootTimeout = 20 * time.Second
 
 // CheckXenBoot inspects this server's copy of an image. The error matches fs.ErrNotExist if there is
 // no such copy.
-func (s Service) CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBootRequest) (*argonv1.CheckXenBootResponse, error) {
+func (s Service) CheckXenBoot(ctx context.Context, req *peerv1.CheckXenBootRequest) (*peerv1.CheckXenBootResponse, error) {
 	file, err := s.Env.Images.Open(req.GetId())
 	if err != nil {
 		return nil, err
@@ -36,10 +37,10 @@ func (s Service) CheckXenBoot(ctx context.Context, req *argonv1.CheckXenBootRequ
 
 // InspectForXen runs CheckXenBoot on a server that has a copy of the image. It never asks a confined
 // server, which could otherwise block the creation of machines that are not assigned to it.
-func InspectForXen(ctx context.Context, env *resource.Env, st *catalog.State, i *argonv1.Image) (*argonv1.CheckXenBootResponse, error) {
+func InspectForXen(ctx context.Context, env *resource.Env, st *catalog.State, i *argonv1.Image) (*peerv1.CheckXenBootResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, xenBootTimeout)
 	defer cancel()
-	req := &argonv1.CheckXenBootRequest{Id: i.GetMeta().GetId()}
+	req := &peerv1.CheckXenBootRequest{Id: i.GetMeta().GetId()}
 	if res, err := (Service{Env: env}).CheckXenBoot(ctx, req); !errors.Is(err, fs.ErrNotExist) {
 		return res, err
 	}
@@ -50,7 +51,7 @@ func InspectForXen(ctx context.Context, env *resource.Env, st *catalog.State, i 
 	if at < 0 {
 		return nil, fmt.Errorf("no live server with the vote role has a copy of image %s", i.GetMeta().GetName())
 	}
-	peer, err := env.Peers.Images(i.GetCopies()[at].GetServerId())
+	peer, err := env.Peers.Peer(i.GetCopies()[at].GetServerId())
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"slices"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -53,7 +54,7 @@ type Snapshot struct {
 	// Reservations is the result of catalog.Store.Reservations at the revision of State.
 	Reservations map[string]string
 	// Hosts holds the resources of the servers that have responded, by server ID.
-	Hosts map[string][]*argonv1.HostResource
+	Hosts map[string][]*peerv1.HostResource
 }
 
 // Check returns the findings for a snapshot, with violations first.

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -32,10 +33,10 @@ func consistent() Snapshot {
 	spec := &argonv1.MachineSpec{VolumeIds: []string{"V"}, Networks: []*argonv1.NetworkInterface{nic}}
 	machines.CompleteSpec(spec)
 	st.Machines.Put("M", &argonv1.Machine{Meta: meta("M"), Spec: spec, Assignment: &argonv1.Assignment{ServerId: "S"}})
-	s := Snapshot{State: st, Reservations: map[string]string{}, Hosts: map[string][]*argonv1.HostResource{"S": {
-		{Type: argonv1.HostResourceType_HOST_RESOURCE_TYPE_REPLICA, OwnerId: "V"},
-		{Type: argonv1.HostResourceType_HOST_RESOURCE_TYPE_SOCKET, OwnerId: "V"},
-		{Type: argonv1.HostResourceType_HOST_RESOURCE_TYPE_PROCESS, OwnerId: "M"},
+	s := Snapshot{State: st, Reservations: map[string]string{}, Hosts: map[string][]*peerv1.HostResource{"S": {
+		{Type: peerv1.HostResourceType_HOST_RESOURCE_TYPE_REPLICA, OwnerId: "V"},
+		{Type: peerv1.HostResourceType_HOST_RESOURCE_TYPE_SOCKET, OwnerId: "V"},
+		{Type: peerv1.HostResourceType_HOST_RESOURCE_TYPE_PROCESS, OwnerId: "M"},
 	}}}
 	for key, ids := range st.Claims() {
 		s.Reservations[key] = ids[0]

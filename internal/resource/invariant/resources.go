@@ -3,6 +3,7 @@ package invariant
 import (
 	"slices"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -38,12 +39,12 @@ func (snapshot Snapshot) checkHost(s subject, server *argonv1.Server) {
 	}
 	for _, r := range resources {
 		switch owner := r.GetOwnerId(); r.GetType() {
-		case argonv1.HostResourceType_HOST_RESOURCE_TYPE_REPLICA:
+		case peerv1.HostResourceType_HOST_RESOURCE_TYPE_REPLICA:
 			// A server keeps unknown replicas on purpose, because the catalog may be older (D3).
 			if !hasReplica(s.st.Volumes.Get(owner), r.GetReplicaId(), id) {
 				s.add(Warning, Leak, "stores replica %d of volume %.26s, which has no record", r.GetReplicaId(), owner)
 			}
-		case argonv1.HostResourceType_HOST_RESOURCE_TYPE_SOCKET:
+		case peerv1.HostResourceType_HOST_RESOURCE_TYPE_SOCKET:
 			if !s.st.Machines.Has(owner) && !s.st.Volumes.Has(owner) {
 				s.add(Violation, Leak, "has a socket of the removed workload or volume %.26s", owner)
 			}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/panics"
@@ -83,8 +84,8 @@ func (s Service) check(ctx context.Context) ([]*argonv1.Finding, error) {
 }
 
 // hosts returns the resources of the live servers that respond in time.
-func (s Service) hosts(ctx context.Context) map[string][]*argonv1.HostResource {
-	hosts := map[string][]*argonv1.HostResource{}
+func (s Service) hosts(ctx context.Context) map[string][]*peerv1.HostResource {
+	hosts := map[string][]*peerv1.HostResource{}
 	var mu sync.Mutex
 	calls := panics.NewGroup()
 	calls.SetLimit(hostConcurrency)
@@ -106,26 +107,26 @@ func (s Service) hosts(ctx context.Context) map[string][]*argonv1.HostResource {
 	return hosts
 }
 
-func (s Service) resourcesOf(ctx context.Context, serverID string) (*argonv1.GetHostResourcesResponse, error) {
+func (s Service) resourcesOf(ctx context.Context, serverID string) (*peerv1.GetHostResourcesResponse, error) {
 	ctx, cancel := s.Env.View.WithTimeout(ctx, hostTimeout)
 	defer cancel()
 	if serverID == s.Env.ServerID {
 		return s.GetHostResources(ctx, nil)
 	}
-	peer, err := s.Env.Peers.Servers(serverID)
+	peer, err := s.Env.Peers.Peer(serverID)
 	if err != nil {
 		return nil, err
 	}
-	return peer.GetHostResources(ctx, &argonv1.GetHostResourcesRequest{})
+	return peer.GetHostResources(ctx, &peerv1.GetHostResourcesRequest{})
 }
 
 // GetHostResources lists the resources that this server holds for workloads and volumes.
 func (s Service) GetHostResources(
-	ctx context.Context, _ *argonv1.GetHostResourcesRequest,
-) (*argonv1.GetHostResourcesResponse, error) {
+	ctx context.Context, _ *peerv1.GetHostResourcesRequest,
+) (*peerv1.GetHostResourcesResponse, error) {
 	resources, err := s.Env.HostResources(ctx)
 	if err != nil {
 		return nil, resource.Errorf(resource.ReasonUnavailable, "%w", err)
 	}
-	return &argonv1.GetHostResourcesResponse{Resources: resources}, nil
+	return &peerv1.GetHostResourcesResponse{Resources: resources}, nil
 }

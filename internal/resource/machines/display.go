@@ -7,6 +7,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -64,7 +65,7 @@ func OpenDisplay(ctx context.Context, env *resource.Env, name string) (io.ReadWr
 
 // remoteDisplay is the display of a guest on another server.
 type remoteDisplay struct {
-	stream resource.PeerStream[argonv1.DisplayRequest, argonv1.DisplayResponse]
+	stream peer.Stream[argonv1.DisplayRequest, argonv1.DisplayResponse]
 	cancel context.CancelFunc
 	rest   []byte
 }
@@ -107,7 +108,7 @@ func (s Service) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest,
 		return err
 	}
 	if !here {
-		return s.Env.CallMachineServer(ctx, m, func(ctx context.Context, machines resource.MachinePeer) error {
+		return s.Env.CallMachineServer(ctx, m, func(ctx context.Context, machines peer.Machines) error {
 			there, err := machines.Screenshot(ctx, req)
 			return resource.CopyResponses(there, err, stream.Send)
 		})

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -18,7 +19,7 @@ func (s Service) QuiesceMachine(
 		return err
 	}
 	if !here {
-		return s.Env.CallMachineServer(ctx, m, func(ctx context.Context, machines resource.MachinePeer) error {
+		return s.Env.CallMachineServer(ctx, m, func(ctx context.Context, machines peer.Machines) error {
 			there, err := machines.QuiesceMachine(ctx, req)
 			return resource.CopyResponses(there, err, stream.Send)
 		})

@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
 	"github.com/argon-cluster/argon/internal/resource/firewall"
@@ -32,7 +33,7 @@ func (s Service) ResetMachine(ctx context.Context, req *argonv1.ResetMachineRequ
 	}
 	if !here {
 		var res *argonv1.ResetMachineResponse
-		err := s.Env.CallMachineServer(ctx, m, func(ctx context.Context, machines resource.MachinePeer) (err error) {
+		err := s.Env.CallMachineServer(ctx, m, func(ctx context.Context, machines peer.Machines) (err error) {
 			res, err = machines.ResetMachine(ctx, req)
 			return err
 		})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/panics"
@@ -19,15 +20,15 @@ const (
 )
 
 // GetNicCounters returns the anti-spoofing counters of the NICs on this server.
-func (s Service) GetNicCounters(context.Context, *argonv1.GetNicCountersRequest) (*argonv1.GetNicCountersResponse, error) {
+func (s Service) GetNicCounters(context.Context, *peerv1.GetNicCountersRequest) (*peerv1.GetNicCountersResponse, error) {
 	if s.Env.SpoofedPackets == nil {
-		return &argonv1.GetNicCountersResponse{}, nil
+		return &peerv1.GetNicCountersResponse{}, nil
 	}
 	packets, err := s.Env.SpoofedPackets()
 	if err != nil {
 		return nil, resource.Errorf(resource.ReasonUnavailable, "%w", err)
 	}
-	return &argonv1.GetNicCountersResponse{SpoofedPackets: packets}, nil
+	return &peerv1.GetNicCountersResponse{SpoofedPackets: packets}, nil
 }
 
 // addCounters sets the counters of the members whose servers respond in time.
@@ -62,13 +63,13 @@ func (s Service) addCounters(ctx context.Context, st *catalog.State, members []*
 	}
 }
 
-func (s Service) countersOf(ctx context.Context, serverID string) (*argonv1.GetNicCountersResponse, error) {
+func (s Service) countersOf(ctx context.Context, serverID string) (*peerv1.GetNicCountersResponse, error) {
 	if serverID == s.Env.ServerID {
 		return s.GetNicCounters(ctx, nil)
 	}
-	peer, err := s.Env.Peers.Servers(serverID)
+	peer, err := s.Env.Peers.Peer(serverID)
 	if err != nil {
 		return nil, err
 	}
-	return peer.GetNicCounters(ctx, &argonv1.GetNicCountersRequest{})
+	return peer.GetNicCounters(ctx, &peerv1.GetNicCountersRequest{})
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -198,7 +199,7 @@ func checkUnused(_ context.Context, w standard.Write, s *catalogv1.Secret) error
 }
 
 // FetchSecretKey returns one of this server's secret encryption keys to another server.
-func (s Service) FetchSecretKey(_ context.Context, req *argonv1.FetchSecretKeyRequest) (*argonv1.FetchSecretKeyResponse, error) {
+func (s Service) FetchSecretKey(_ context.Context, req *peerv1.FetchSecretKeyRequest) (*peerv1.FetchSecretKeyResponse, error) {
 	key, err := s.Env.Secrets.Local(req.GetId())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, resource.Errorf(resource.ReasonNotFound, "this server has no secret encryption key %.20q", req.GetId())
@@ -206,11 +207,11 @@ func (s Service) FetchSecretKey(_ context.Context, req *argonv1.FetchSecretKeyRe
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.FetchSecretKeyResponse{Key: key}, nil
+	return &peerv1.FetchSecretKeyResponse{Key: key}, nil
 }
 
 // FetchSecretValue returns the value of a secret that the machine in the request uses.
-func (s Service) FetchSecretValue(ctx context.Context, req *argonv1.FetchSecretValueRequest) (*argonv1.FetchSecretValueResponse, error) {
+func (s Service) FetchSecretValue(ctx context.Context, req *peerv1.FetchSecretValueRequest) (*peerv1.FetchSecretValueResponse, error) {
 	// A request for a specific version can be answered from this server's cached copy of the
 	// catalog, so that containers can restart without quorum.
 	st := s.Env.View.State()
@@ -237,11 +238,11 @@ func (s Service) FetchSecretValue(ctx context.Context, req *argonv1.FetchSecretV
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.FetchSecretValueResponse{Value: value}, nil
+	return &peerv1.FetchSecretValueResponse{Value: value}, nil
 }
 
 // usesSecret reports whether the request's machine uses that version of the secret.
-func usesSecret(st *catalog.State, req *argonv1.FetchSecretValueRequest) bool {
+func usesSecret(st *catalog.State, req *peerv1.FetchSecretValueRequest) bool {
 	uses := st.Machines.Get(req.GetMachineId()).GetSpec().GetContainer().GetSecrets()
 	return slices.ContainsFunc(uses, func(use *argonv1.SecretRef) bool {
 		return use.GetName() == req.GetName() && use.GetVersion() == req.GetVersion()

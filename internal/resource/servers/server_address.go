@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -99,7 +100,7 @@ func (s Host) DiscoverServers(ctx context.Context, req *argonv1.DiscoverServersR
 
 // Introduce accepts the endpoint that the calling server announces, and returns the known endpoints
 // of other servers. It works without a catalog.
-func (s Host) Introduce(ctx context.Context, req *argonv1.IntroduceRequest) (*argonv1.IntroduceResponse, error) {
+func (s Host) Introduce(ctx context.Context, req *peerv1.IntroduceRequest) (*peerv1.IntroduceResponse, error) {
 	res, err := s.Local.Introduce(resource.CallerFrom(ctx), req)
 	if err != nil {
 		return nil, resource.Errorf(resource.ReasonNotAllowed, "%w", err)

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/history"
@@ -69,7 +70,7 @@ func (p Service) query(
 // PushSamples stores the current sample of the calling server and of each of its workloads. It
 // rejects all other series, but still stores the permitted ones, because a push can race with a
 // migration.
-func (p Service) PushSamples(ctx context.Context, req *argonv1.PushSamplesRequest) (*argonv1.PushSamplesResponse, error) {
+func (p Service) PushSamples(ctx context.Context, req *peerv1.PushSamplesRequest) (*peerv1.PushSamplesResponse, error) {
 	st, serverID, rejected := p.View.State(), resource.CallerFrom(ctx).ID, 0
 	for _, s := range req.GetSeries() {
 		switch {
@@ -86,10 +87,10 @@ func (p Service) PushSamples(ctx context.Context, req *argonv1.PushSamplesReques
 			"rejected %d series: server %s may report only itself and its workloads",
 			rejected, resource.ServerName(st, serverID))
 	}
-	return &argonv1.PushSamplesResponse{}, nil
+	return &peerv1.PushSamplesResponse{}, nil
 }
 
 // FetchSamples returns the samples that this server stores.
-func (p Service) FetchSamples(_ context.Context, req *argonv1.FetchSamplesRequest) (*argonv1.FetchSamplesResponse, error) {
+func (p Service) FetchSamples(_ context.Context, req *peerv1.FetchSamplesRequest) (*peerv1.FetchSamplesResponse, error) {
 	return p.History.Store.Fetch(p.Now(), req), nil
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -55,9 +56,9 @@ func newMetrics(t *testing.T) Service {
 }
 
 func TestServerPushesOnlyItsOwnSeries(t *testing.T) {
-	p, req, ids := newMetrics(t), &argonv1.PushSamplesRequest{}, []string{"a", "web", "unknown", "b", "db"}
+	p, req, ids := newMetrics(t), &peerv1.PushSamplesRequest{}, []string{"a", "web", "unknown", "b", "db"}
 	for _, id := range ids {
-		req.Series = append(req.Series, &argonv1.Series{Id: id, Samples: []*argonv1.Sample{{}}})
+		req.Series = append(req.Series, &peerv1.Series{Id: id, Samples: []*argonv1.Sample{{}}})
 	}
 	_, err := p.PushSamples(resource.WithCaller(t.Context(), resource.Caller{Kind: resource.Server, ID: "b"}), req)
 	resourcetest.WantError(t, err, connect.CodePermissionDenied, "rejected 3 series")

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -372,7 +373,7 @@ func ignoreError(err, expected error) error {
 
 // exportReader reads the data of another server's export.
 type exportReader struct {
-	responses resource.PeerResponses[argonv1.ExportVolumeResponse]
+	responses peer.Responses[argonv1.ExportVolumeResponse]
 	rest      []byte
 }
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/agent/guestfiles"
 	"github.com/argon-cluster/argon/internal/agent/machine"
@@ -23,26 +23,26 @@ type Host struct {
 
 // Resources implements resource.Env.HostResources. It asks the drivers and the file system, because the
 // agent's own tables cannot list a resource that the agent has lost track of.
-func (h Host) Resources(ctx context.Context) (list []*argonv1.HostResource, err error) {
-	add := func(t argonv1.HostResourceType, ownerID string, replicaID uint32) {
-		list = append(list, &argonv1.HostResource{Type: t, OwnerId: ownerID, ReplicaId: replicaID})
+func (h Host) Resources(ctx context.Context) (list []*peerv1.HostResource, err error) {
+	add := func(t peerv1.HostResourceType, ownerID string, replicaID uint32) {
+		list = append(list, &peerv1.HostResource{Type: t, OwnerId: ownerID, ReplicaId: replicaID})
 	}
 	for _, id := range h.Mounts.IDs() {
-		add(argonv1.HostResourceType_HOST_RESOURCE_TYPE_MOUNT, machine.MachineOf(id), 0)
+		add(peerv1.HostResourceType_HOST_RESOURCE_TYPE_MOUNT, machine.MachineOf(id), 0)
 	}
 	guests, err := h.Agent.Hypervisors.Guests(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list guests: %w", err)
 	}
 	for id := range guests {
-		add(argonv1.HostResourceType_HOST_RESOURCE_TYPE_PROCESS, machine.MachineOf(id), 0)
+		add(peerv1.HostResourceType_HOST_RESOURCE_TYPE_PROCESS, machine.MachineOf(id), 0)
 	}
 	for _, id := range slices.Concat(h.Dirs.Machines(), h.VolumeSockets()) {
-		add(argonv1.HostResourceType_HOST_RESOURCE_TYPE_SOCKET, id, 0)
+		add(peerv1.HostResourceType_HOST_RESOURCE_TYPE_SOCKET, id, 0)
 	}
 	for volumeID, replicas := range h.Agent.Replicas.List() {
 		for _, id := range replicas {
-			add(argonv1.HostResourceType_HOST_RESOURCE_TYPE_REPLICA, volumeID, id)
+			add(peerv1.HostResourceType_HOST_RESOURCE_TYPE_REPLICA, volumeID, id)
 		}
 	}
 	return list, nil

@@ -13,11 +13,9 @@ import (
 	"syscall"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/agent/imagestore"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -54,36 +52,8 @@ func newPeers(c *Cluster) peers {
 	return peers{c, &http.Client{Transport: client.WithCancellation(transport)}}
 }
 
-func service[C any](p peers, id string, create func(connect.HTTPClient, string, ...connect.ClientOption) C) (C, error) {
-	return create(p.client, "http://"+id, connect.WithAcceptCompression("gzip", nil, nil)), nil
-}
-
 func (p peers) API(id string) (*url.URL, http.RoundTripper, error) {
 	return &url.URL{Scheme: "http", Host: id}, p.client.Transport, nil
-}
-
-func (p peers) Machines(id string) (argonv1connect.MachineServiceClient, error) {
-	return service(p, id, argonv1connect.NewMachineServiceClient)
-}
-
-func (p peers) Apps(id string) (argonv1connect.AppServiceClient, error) {
-	return service(p, id, argonv1connect.NewAppServiceClient)
-}
-
-func (p peers) Volumes(id string) (argonv1connect.VolumeServiceClient, error) {
-	return service(p, id, argonv1connect.NewVolumeServiceClient)
-}
-
-func (p peers) Servers(id string) (argonv1connect.ServerServiceClient, error) {
-	return service(p, id, argonv1connect.NewServerServiceClient)
-}
-
-func (p peers) Images(id string) (argonv1connect.ImageServiceClient, error) {
-	return service(p, id, argonv1connect.NewImageServiceClient)
-}
-
-func (p peers) Backups(id string) (argonv1connect.BackupServiceClient, error) {
-	return service(p, id, argonv1connect.NewBackupServiceClient)
 }
 
 // Open connects to a guest that awaits a live migration.

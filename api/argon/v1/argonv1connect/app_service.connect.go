@@ -59,9 +59,6 @@ const (
 	AppServiceReadAppLogProcedure = "/argon.v1.AppService/ReadAppLog"
 	// AppServiceExecInAppProcedure is the fully-qualified name of the AppService's ExecInApp RPC.
 	AppServiceExecInAppProcedure = "/argon.v1.AppService/ExecInApp"
-	// AppServiceSignAppCertificateProcedure is the fully-qualified name of the AppService's
-	// SignAppCertificate RPC.
-	AppServiceSignAppCertificateProcedure = "/argon.v1.AppService/SignAppCertificate"
 	// AppServiceCreateBusProcedure is the fully-qualified name of the AppService's CreateBus RPC.
 	AppServiceCreateBusProcedure = "/argon.v1.AppService/CreateBus"
 )
@@ -91,10 +88,6 @@ type AppServiceClient interface {
 	// Runs a command in an instance. It can be called on any server. The first message specifies the
 	// command.
 	ExecInApp(context.Context) (*connect.BidiStreamForClientSimple[v1.ExecInAppRequest, v1.ExecInAppResponse], error)
-	// Issues a certificate for an app instance's public key. Confined servers call it on a voter,
-	// because they do not have the CA that signs app certificates. The names in the certificate come
-	// from the catalog.
-	SignAppCertificate(context.Context, *v1.SignAppCertificateRequest) (*v1.SignAppCertificateResponse, error)
 	// Creates a bus, which is a singleton app with one replicated volume. Use the other methods of
 	// this service to read, change and remove it.
 	CreateBus(context.Context, *v1.CreateBusRequest) (*v1.CreateBusResponse, error)
@@ -183,12 +176,6 @@ func NewAppServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...
 			connect.WithSchema(appServiceMethods.ByName("ExecInApp")),
 			connect.WithClientOptions(opts...),
 		),
-		signAppCertificate: connect.NewClient[v1.SignAppCertificateRequest, v1.SignAppCertificateResponse](
-			httpClient,
-			baseURL+AppServiceSignAppCertificateProcedure,
-			connect.WithSchema(appServiceMethods.ByName("SignAppCertificate")),
-			connect.WithClientOptions(opts...),
-		),
 		createBus: connect.NewClient[v1.CreateBusRequest, v1.CreateBusResponse](
 			httpClient,
 			baseURL+AppServiceCreateBusProcedure,
@@ -200,20 +187,19 @@ func NewAppServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...
 
 // appServiceClient implements AppServiceClient.
 type appServiceClient struct {
-	createApp          *connect.Client[v1.CreateAppRequest, v1.CreateAppResponse]
-	listApps           *connect.Client[v1.ListAppsRequest, v1.ListAppsResponse]
-	getApp             *connect.Client[v1.GetAppRequest, v1.GetAppResponse]
-	watchApp           *connect.Client[v1.WatchAppRequest, v1.WatchAppResponse]
-	setApp             *connect.Client[v1.SetAppRequest, v1.SetAppResponse]
-	rollBackApp        *connect.Client[v1.RollBackAppRequest, v1.RollBackAppResponse]
-	startApp           *connect.Client[v1.StartAppRequest, v1.StartAppResponse]
-	stopApp            *connect.Client[v1.StopAppRequest, v1.StopAppResponse]
-	restartApp         *connect.Client[v1.RestartAppRequest, v1.RestartAppResponse]
-	removeApp          *connect.Client[v1.RemoveAppRequest, v1.RemoveAppResponse]
-	readAppLog         *connect.Client[v1.ReadAppLogRequest, v1.ReadAppLogResponse]
-	execInApp          *connect.Client[v1.ExecInAppRequest, v1.ExecInAppResponse]
-	signAppCertificate *connect.Client[v1.SignAppCertificateRequest, v1.SignAppCertificateResponse]
-	createBus          *connect.Client[v1.CreateBusRequest, v1.CreateBusResponse]
+	createApp   *connect.Client[v1.CreateAppRequest, v1.CreateAppResponse]
+	listApps    *connect.Client[v1.ListAppsRequest, v1.ListAppsResponse]
+	getApp      *connect.Client[v1.GetAppRequest, v1.GetAppResponse]
+	watchApp    *connect.Client[v1.WatchAppRequest, v1.WatchAppResponse]
+	setApp      *connect.Client[v1.SetAppRequest, v1.SetAppResponse]
+	rollBackApp *connect.Client[v1.RollBackAppRequest, v1.RollBackAppResponse]
+	startApp    *connect.Client[v1.StartAppRequest, v1.StartAppResponse]
+	stopApp     *connect.Client[v1.StopAppRequest, v1.StopAppResponse]
+	restartApp  *connect.Client[v1.RestartAppRequest, v1.RestartAppResponse]
+	removeApp   *connect.Client[v1.RemoveAppRequest, v1.RemoveAppResponse]
+	readAppLog  *connect.Client[v1.ReadAppLogRequest, v1.ReadAppLogResponse]
+	execInApp   *connect.Client[v1.ExecInAppRequest, v1.ExecInAppResponse]
+	createBus   *connect.Client[v1.CreateBusRequest, v1.CreateBusResponse]
 }
 
 // CreateApp calls argon.v1.AppService.CreateApp.
@@ -312,15 +298,6 @@ func (c *appServiceClient) ExecInApp(ctx context.Context) (*connect.BidiStreamFo
 	return c.execInApp.CallBidiStreamSimple(ctx)
 }
 
-// SignAppCertificate calls argon.v1.AppService.SignAppCertificate.
-func (c *appServiceClient) SignAppCertificate(ctx context.Context, req *v1.SignAppCertificateRequest) (*v1.SignAppCertificateResponse, error) {
-	response, err := c.signAppCertificate.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // CreateBus calls argon.v1.AppService.CreateBus.
 func (c *appServiceClient) CreateBus(ctx context.Context, req *v1.CreateBusRequest) (*v1.CreateBusResponse, error) {
 	response, err := c.createBus.CallUnary(ctx, connect.NewRequest(req))
@@ -355,10 +332,6 @@ type AppServiceHandler interface {
 	// Runs a command in an instance. It can be called on any server. The first message specifies the
 	// command.
 	ExecInApp(context.Context, *connect.BidiStream[v1.ExecInAppRequest, v1.ExecInAppResponse]) error
-	// Issues a certificate for an app instance's public key. Confined servers call it on a voter,
-	// because they do not have the CA that signs app certificates. The names in the certificate come
-	// from the catalog.
-	SignAppCertificate(context.Context, *v1.SignAppCertificateRequest) (*v1.SignAppCertificateResponse, error)
 	// Creates a bus, which is a singleton app with one replicated volume. Use the other methods of
 	// this service to read, change and remove it.
 	CreateBus(context.Context, *v1.CreateBusRequest) (*v1.CreateBusResponse, error)
@@ -443,12 +416,6 @@ func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) 
 		connect.WithSchema(appServiceMethods.ByName("ExecInApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceSignAppCertificateHandler := connect.NewUnaryHandlerSimple(
-		AppServiceSignAppCertificateProcedure,
-		svc.SignAppCertificate,
-		connect.WithSchema(appServiceMethods.ByName("SignAppCertificate")),
-		connect.WithHandlerOptions(opts...),
-	)
 	appServiceCreateBusHandler := connect.NewUnaryHandlerSimple(
 		AppServiceCreateBusProcedure,
 		svc.CreateBus,
@@ -481,8 +448,6 @@ func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) 
 			appServiceReadAppLogHandler.ServeHTTP(w, r)
 		case AppServiceExecInAppProcedure:
 			appServiceExecInAppHandler.ServeHTTP(w, r)
-		case AppServiceSignAppCertificateProcedure:
-			appServiceSignAppCertificateHandler.ServeHTTP(w, r)
 		case AppServiceCreateBusProcedure:
 			appServiceCreateBusHandler.ServeHTTP(w, r)
 		default:
@@ -540,10 +505,6 @@ func (UnimplementedAppServiceHandler) ReadAppLog(context.Context, *v1.ReadAppLog
 
 func (UnimplementedAppServiceHandler) ExecInApp(context.Context, *connect.BidiStream[v1.ExecInAppRequest, v1.ExecInAppResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.ExecInApp is not implemented"))
-}
-
-func (UnimplementedAppServiceHandler) SignAppCertificate(context.Context, *v1.SignAppCertificateRequest) (*v1.SignAppCertificateResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.SignAppCertificate is not implemented"))
 }
 
 func (UnimplementedAppServiceHandler) CreateBus(context.Context, *v1.CreateBusRequest) (*v1.CreateBusResponse, error) {

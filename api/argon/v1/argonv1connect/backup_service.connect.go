@@ -85,18 +85,6 @@ const (
 	// BackupServiceCancelBackupJobProcedure is the fully-qualified name of the BackupService's
 	// CancelBackupJob RPC.
 	BackupServiceCancelBackupJobProcedure = "/argon.v1.BackupService/CancelBackupJob"
-	// BackupServiceMapSnapshotProcedure is the fully-qualified name of the BackupService's MapSnapshot
-	// RPC.
-	BackupServiceMapSnapshotProcedure = "/argon.v1.BackupService/MapSnapshot"
-	// BackupServiceReadSnapshotProcedure is the fully-qualified name of the BackupService's
-	// ReadSnapshot RPC.
-	BackupServiceReadSnapshotProcedure = "/argon.v1.BackupService/ReadSnapshot"
-	// BackupServiceMapRestoreProcedure is the fully-qualified name of the BackupService's MapRestore
-	// RPC.
-	BackupServiceMapRestoreProcedure = "/argon.v1.BackupService/MapRestore"
-	// BackupServiceReadRestoreProcedure is the fully-qualified name of the BackupService's ReadRestore
-	// RPC.
-	BackupServiceReadRestoreProcedure = "/argon.v1.BackupService/ReadRestore"
 )
 
 // BackupServiceClient is a client for the argon.v1.BackupService service.
@@ -138,15 +126,6 @@ type BackupServiceClient interface {
 	WatchBackupJob(context.Context, *v1.WatchBackupJobRequest) (*connect.ServerStreamForClient[v1.WatchBackupJobResponse], error)
 	// Cancels a job. Subjects that it has already restored are kept.
 	CancelBackupJob(context.Context, *v1.CancelBackupJobRequest) (*v1.CancelBackupJobResponse, error)
-	// Reports which chunks of a snapshot on this server have data or have changed.
-	MapSnapshot(context.Context, *v1.MapSnapshotRequest) (*v1.MapSnapshotResponse, error)
-	// Reads one chunk of a snapshot on this server.
-	ReadSnapshot(context.Context, *v1.ReadSnapshotRequest) (*v1.ReadSnapshotResponse, error)
-	// Reports which chunks have data in the backup from which a volume is being restored.
-	MapRestore(context.Context, *v1.MapRestoreRequest) (*v1.MapRestoreResponse, error)
-	// Reads one chunk of the backup from which a volume is being restored, for a primary that has no
-	// access to the target.
-	ReadRestore(context.Context, *v1.ReadRestoreRequest) (*v1.ReadRestoreResponse, error)
 }
 
 // NewBackupServiceClient constructs a client for the argon.v1.BackupService service. By default, it
@@ -262,30 +241,6 @@ func NewBackupServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(backupServiceMethods.ByName("CancelBackupJob")),
 			connect.WithClientOptions(opts...),
 		),
-		mapSnapshot: connect.NewClient[v1.MapSnapshotRequest, v1.MapSnapshotResponse](
-			httpClient,
-			baseURL+BackupServiceMapSnapshotProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("MapSnapshot")),
-			connect.WithClientOptions(opts...),
-		),
-		readSnapshot: connect.NewClient[v1.ReadSnapshotRequest, v1.ReadSnapshotResponse](
-			httpClient,
-			baseURL+BackupServiceReadSnapshotProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("ReadSnapshot")),
-			connect.WithClientOptions(opts...),
-		),
-		mapRestore: connect.NewClient[v1.MapRestoreRequest, v1.MapRestoreResponse](
-			httpClient,
-			baseURL+BackupServiceMapRestoreProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("MapRestore")),
-			connect.WithClientOptions(opts...),
-		),
-		readRestore: connect.NewClient[v1.ReadRestoreRequest, v1.ReadRestoreResponse](
-			httpClient,
-			baseURL+BackupServiceReadRestoreProcedure,
-			connect.WithSchema(backupServiceMethods.ByName("ReadRestore")),
-			connect.WithClientOptions(opts...),
-		),
 	}
 }
 
@@ -308,10 +263,6 @@ type backupServiceClient struct {
 	getBackupJob          *connect.Client[v1.GetBackupJobRequest, v1.GetBackupJobResponse]
 	watchBackupJob        *connect.Client[v1.WatchBackupJobRequest, v1.WatchBackupJobResponse]
 	cancelBackupJob       *connect.Client[v1.CancelBackupJobRequest, v1.CancelBackupJobResponse]
-	mapSnapshot           *connect.Client[v1.MapSnapshotRequest, v1.MapSnapshotResponse]
-	readSnapshot          *connect.Client[v1.ReadSnapshotRequest, v1.ReadSnapshotResponse]
-	mapRestore            *connect.Client[v1.MapRestoreRequest, v1.MapRestoreResponse]
-	readRestore           *connect.Client[v1.ReadRestoreRequest, v1.ReadRestoreResponse]
 }
 
 // GenerateBackupKey calls argon.v1.BackupService.GenerateBackupKey.
@@ -459,42 +410,6 @@ func (c *backupServiceClient) CancelBackupJob(ctx context.Context, req *v1.Cance
 	return nil, err
 }
 
-// MapSnapshot calls argon.v1.BackupService.MapSnapshot.
-func (c *backupServiceClient) MapSnapshot(ctx context.Context, req *v1.MapSnapshotRequest) (*v1.MapSnapshotResponse, error) {
-	response, err := c.mapSnapshot.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ReadSnapshot calls argon.v1.BackupService.ReadSnapshot.
-func (c *backupServiceClient) ReadSnapshot(ctx context.Context, req *v1.ReadSnapshotRequest) (*v1.ReadSnapshotResponse, error) {
-	response, err := c.readSnapshot.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// MapRestore calls argon.v1.BackupService.MapRestore.
-func (c *backupServiceClient) MapRestore(ctx context.Context, req *v1.MapRestoreRequest) (*v1.MapRestoreResponse, error) {
-	response, err := c.mapRestore.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ReadRestore calls argon.v1.BackupService.ReadRestore.
-func (c *backupServiceClient) ReadRestore(ctx context.Context, req *v1.ReadRestoreRequest) (*v1.ReadRestoreResponse, error) {
-	response, err := c.readRestore.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // BackupServiceHandler is an implementation of the argon.v1.BackupService service.
 type BackupServiceHandler interface {
 	// Returns a new recovery key. The cluster does not store it until a target uses it.
@@ -534,15 +449,6 @@ type BackupServiceHandler interface {
 	WatchBackupJob(context.Context, *v1.WatchBackupJobRequest, *connect.ServerStream[v1.WatchBackupJobResponse]) error
 	// Cancels a job. Subjects that it has already restored are kept.
 	CancelBackupJob(context.Context, *v1.CancelBackupJobRequest) (*v1.CancelBackupJobResponse, error)
-	// Reports which chunks of a snapshot on this server have data or have changed.
-	MapSnapshot(context.Context, *v1.MapSnapshotRequest) (*v1.MapSnapshotResponse, error)
-	// Reads one chunk of a snapshot on this server.
-	ReadSnapshot(context.Context, *v1.ReadSnapshotRequest) (*v1.ReadSnapshotResponse, error)
-	// Reports which chunks have data in the backup from which a volume is being restored.
-	MapRestore(context.Context, *v1.MapRestoreRequest) (*v1.MapRestoreResponse, error)
-	// Reads one chunk of the backup from which a volume is being restored, for a primary that has no
-	// access to the target.
-	ReadRestore(context.Context, *v1.ReadRestoreRequest) (*v1.ReadRestoreResponse, error)
 }
 
 // NewBackupServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -654,30 +560,6 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(backupServiceMethods.ByName("CancelBackupJob")),
 		connect.WithHandlerOptions(opts...),
 	)
-	backupServiceMapSnapshotHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceMapSnapshotProcedure,
-		svc.MapSnapshot,
-		connect.WithSchema(backupServiceMethods.ByName("MapSnapshot")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceReadSnapshotHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceReadSnapshotProcedure,
-		svc.ReadSnapshot,
-		connect.WithSchema(backupServiceMethods.ByName("ReadSnapshot")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceMapRestoreHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceMapRestoreProcedure,
-		svc.MapRestore,
-		connect.WithSchema(backupServiceMethods.ByName("MapRestore")),
-		connect.WithHandlerOptions(opts...),
-	)
-	backupServiceReadRestoreHandler := connect.NewUnaryHandlerSimple(
-		BackupServiceReadRestoreProcedure,
-		svc.ReadRestore,
-		connect.WithSchema(backupServiceMethods.ByName("ReadRestore")),
-		connect.WithHandlerOptions(opts...),
-	)
 	return "/argon.v1.BackupService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case BackupServiceGenerateBackupKeyProcedure:
@@ -714,14 +596,6 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 			backupServiceWatchBackupJobHandler.ServeHTTP(w, r)
 		case BackupServiceCancelBackupJobProcedure:
 			backupServiceCancelBackupJobHandler.ServeHTTP(w, r)
-		case BackupServiceMapSnapshotProcedure:
-			backupServiceMapSnapshotHandler.ServeHTTP(w, r)
-		case BackupServiceReadSnapshotProcedure:
-			backupServiceReadSnapshotHandler.ServeHTTP(w, r)
-		case BackupServiceMapRestoreProcedure:
-			backupServiceMapRestoreHandler.ServeHTTP(w, r)
-		case BackupServiceReadRestoreProcedure:
-			backupServiceReadRestoreHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -797,20 +671,4 @@ func (UnimplementedBackupServiceHandler) WatchBackupJob(context.Context, *v1.Wat
 
 func (UnimplementedBackupServiceHandler) CancelBackupJob(context.Context, *v1.CancelBackupJobRequest) (*v1.CancelBackupJobResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.CancelBackupJob is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) MapSnapshot(context.Context, *v1.MapSnapshotRequest) (*v1.MapSnapshotResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.MapSnapshot is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) ReadSnapshot(context.Context, *v1.ReadSnapshotRequest) (*v1.ReadSnapshotResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ReadSnapshot is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) MapRestore(context.Context, *v1.MapRestoreRequest) (*v1.MapRestoreResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.MapRestore is not implemented"))
-}
-
-func (UnimplementedBackupServiceHandler) ReadRestore(context.Context, *v1.ReadRestoreRequest) (*v1.ReadRestoreResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.BackupService.ReadRestore is not implemented"))
 }

@@ -61,14 +61,6 @@ const (
 	// ImageServiceRemoveRegistryProcedure is the fully-qualified name of the ImageService's
 	// RemoveRegistry RPC.
 	ImageServiceRemoveRegistryProcedure = "/argon.v1.ImageService/RemoveRegistry"
-	// ImageServiceFetchImageProcedure is the fully-qualified name of the ImageService's FetchImage RPC.
-	ImageServiceFetchImageProcedure = "/argon.v1.ImageService/FetchImage"
-	// ImageServiceCheckImageAccessProcedure is the fully-qualified name of the ImageService's
-	// CheckImageAccess RPC.
-	ImageServiceCheckImageAccessProcedure = "/argon.v1.ImageService/CheckImageAccess"
-	// ImageServiceCheckXenBootProcedure is the fully-qualified name of the ImageService's CheckXenBoot
-	// RPC.
-	ImageServiceCheckXenBootProcedure = "/argon.v1.ImageService/CheckXenBoot"
 )
 
 // ImageServiceClient is a client for the argon.v1.ImageService service.
@@ -92,15 +84,6 @@ type ImageServiceClient interface {
 	ListRegistries(context.Context, *v1.ListRegistriesRequest) (*v1.ListRegistriesResponse, error)
 	// Deletes the project's credentials and CA certificates for a registry.
 	RemoveRegistry(context.Context, *v1.RemoveRegistryRequest) (*v1.RemoveRegistryResponse, error)
-	// Streams an image's raw data from a server that stores it. For servers only.
-	FetchImage(context.Context, *v1.FetchImageRequest) (*connect.ServerStreamForClient[v1.FetchImageResponse], error)
-	// Checks that a confined server is allowed to fetch an image. A server that caches only part of
-	// the catalog cannot decide this itself, so it calls this method on a voter before it serves
-	// FetchImage.
-	CheckImageAccess(context.Context, *v1.CheckImageAccessRequest) (*v1.CheckImageAccessResponse, error)
-	// Checks whether PV GRUB can boot an image that this server stores. CreateMachine calls this
-	// method when it runs on a server that has no copy of the image.
-	CheckXenBoot(context.Context, *v1.CheckXenBootRequest) (*v1.CheckXenBootResponse, error)
 }
 
 // NewImageServiceClient constructs a client for the argon.v1.ImageService service. By default, it
@@ -174,42 +157,21 @@ func NewImageServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(imageServiceMethods.ByName("RemoveRegistry")),
 			connect.WithClientOptions(opts...),
 		),
-		fetchImage: connect.NewClient[v1.FetchImageRequest, v1.FetchImageResponse](
-			httpClient,
-			baseURL+ImageServiceFetchImageProcedure,
-			connect.WithSchema(imageServiceMethods.ByName("FetchImage")),
-			connect.WithClientOptions(opts...),
-		),
-		checkImageAccess: connect.NewClient[v1.CheckImageAccessRequest, v1.CheckImageAccessResponse](
-			httpClient,
-			baseURL+ImageServiceCheckImageAccessProcedure,
-			connect.WithSchema(imageServiceMethods.ByName("CheckImageAccess")),
-			connect.WithClientOptions(opts...),
-		),
-		checkXenBoot: connect.NewClient[v1.CheckXenBootRequest, v1.CheckXenBootResponse](
-			httpClient,
-			baseURL+ImageServiceCheckXenBootProcedure,
-			connect.WithSchema(imageServiceMethods.ByName("CheckXenBoot")),
-			connect.WithClientOptions(opts...),
-		),
 	}
 }
 
 // imageServiceClient implements ImageServiceClient.
 type imageServiceClient struct {
-	importImage      *connect.Client[v1.ImportImageRequest, v1.ImportImageResponse]
-	listImages       *connect.Client[v1.ListImagesRequest, v1.ListImagesResponse]
-	getImage         *connect.Client[v1.GetImageRequest, v1.GetImageResponse]
-	setImage         *connect.Client[v1.SetImageRequest, v1.SetImageResponse]
-	removeImage      *connect.Client[v1.RemoveImageRequest, v1.RemoveImageResponse]
-	pullImage        *connect.Client[v1.PullImageRequest, v1.PullImageResponse]
-	pruneImages      *connect.Client[v1.PruneImagesRequest, v1.PruneImagesResponse]
-	setRegistry      *connect.Client[v1.SetRegistryRequest, v1.SetRegistryResponse]
-	listRegistries   *connect.Client[v1.ListRegistriesRequest, v1.ListRegistriesResponse]
-	removeRegistry   *connect.Client[v1.RemoveRegistryRequest, v1.RemoveRegistryResponse]
-	fetchImage       *connect.Client[v1.FetchImageRequest, v1.FetchImageResponse]
-	checkImageAccess *connect.Client[v1.CheckImageAccessRequest, v1.CheckImageAccessResponse]
-	checkXenBoot     *connect.Client[v1.CheckXenBootRequest, v1.CheckXenBootResponse]
+	importImage    *connect.Client[v1.ImportImageRequest, v1.ImportImageResponse]
+	listImages     *connect.Client[v1.ListImagesRequest, v1.ListImagesResponse]
+	getImage       *connect.Client[v1.GetImageRequest, v1.GetImageResponse]
+	setImage       *connect.Client[v1.SetImageRequest, v1.SetImageResponse]
+	removeImage    *connect.Client[v1.RemoveImageRequest, v1.RemoveImageResponse]
+	pullImage      *connect.Client[v1.PullImageRequest, v1.PullImageResponse]
+	pruneImages    *connect.Client[v1.PruneImagesRequest, v1.PruneImagesResponse]
+	setRegistry    *connect.Client[v1.SetRegistryRequest, v1.SetRegistryResponse]
+	listRegistries *connect.Client[v1.ListRegistriesRequest, v1.ListRegistriesResponse]
+	removeRegistry *connect.Client[v1.RemoveRegistryRequest, v1.RemoveRegistryResponse]
 }
 
 // ImportImage calls argon.v1.ImageService.ImportImage.
@@ -294,29 +256,6 @@ func (c *imageServiceClient) RemoveRegistry(ctx context.Context, req *v1.RemoveR
 	return nil, err
 }
 
-// FetchImage calls argon.v1.ImageService.FetchImage.
-func (c *imageServiceClient) FetchImage(ctx context.Context, req *v1.FetchImageRequest) (*connect.ServerStreamForClient[v1.FetchImageResponse], error) {
-	return c.fetchImage.CallServerStream(ctx, connect.NewRequest(req))
-}
-
-// CheckImageAccess calls argon.v1.ImageService.CheckImageAccess.
-func (c *imageServiceClient) CheckImageAccess(ctx context.Context, req *v1.CheckImageAccessRequest) (*v1.CheckImageAccessResponse, error) {
-	response, err := c.checkImageAccess.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// CheckXenBoot calls argon.v1.ImageService.CheckXenBoot.
-func (c *imageServiceClient) CheckXenBoot(ctx context.Context, req *v1.CheckXenBootRequest) (*v1.CheckXenBootResponse, error) {
-	response, err := c.checkXenBoot.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // ImageServiceHandler is an implementation of the argon.v1.ImageService service.
 type ImageServiceHandler interface {
 	// Imports an image. The first message is the header, and the data follows unless the header has a
@@ -338,15 +277,6 @@ type ImageServiceHandler interface {
 	ListRegistries(context.Context, *v1.ListRegistriesRequest) (*v1.ListRegistriesResponse, error)
 	// Deletes the project's credentials and CA certificates for a registry.
 	RemoveRegistry(context.Context, *v1.RemoveRegistryRequest) (*v1.RemoveRegistryResponse, error)
-	// Streams an image's raw data from a server that stores it. For servers only.
-	FetchImage(context.Context, *v1.FetchImageRequest, *connect.ServerStream[v1.FetchImageResponse]) error
-	// Checks that a confined server is allowed to fetch an image. A server that caches only part of
-	// the catalog cannot decide this itself, so it calls this method on a voter before it serves
-	// FetchImage.
-	CheckImageAccess(context.Context, *v1.CheckImageAccessRequest) (*v1.CheckImageAccessResponse, error)
-	// Checks whether PV GRUB can boot an image that this server stores. CreateMachine calls this
-	// method when it runs on a server that has no copy of the image.
-	CheckXenBoot(context.Context, *v1.CheckXenBootRequest) (*v1.CheckXenBootResponse, error)
 }
 
 // NewImageServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -416,24 +346,6 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(imageServiceMethods.ByName("RemoveRegistry")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceFetchImageHandler := connect.NewServerStreamHandlerSimple(
-		ImageServiceFetchImageProcedure,
-		svc.FetchImage,
-		connect.WithSchema(imageServiceMethods.ByName("FetchImage")),
-		connect.WithHandlerOptions(opts...),
-	)
-	imageServiceCheckImageAccessHandler := connect.NewUnaryHandlerSimple(
-		ImageServiceCheckImageAccessProcedure,
-		svc.CheckImageAccess,
-		connect.WithSchema(imageServiceMethods.ByName("CheckImageAccess")),
-		connect.WithHandlerOptions(opts...),
-	)
-	imageServiceCheckXenBootHandler := connect.NewUnaryHandlerSimple(
-		ImageServiceCheckXenBootProcedure,
-		svc.CheckXenBoot,
-		connect.WithSchema(imageServiceMethods.ByName("CheckXenBoot")),
-		connect.WithHandlerOptions(opts...),
-	)
 	return "/argon.v1.ImageService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ImageServiceImportImageProcedure:
@@ -456,12 +368,6 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 			imageServiceListRegistriesHandler.ServeHTTP(w, r)
 		case ImageServiceRemoveRegistryProcedure:
 			imageServiceRemoveRegistryHandler.ServeHTTP(w, r)
-		case ImageServiceFetchImageProcedure:
-			imageServiceFetchImageHandler.ServeHTTP(w, r)
-		case ImageServiceCheckImageAccessProcedure:
-			imageServiceCheckImageAccessHandler.ServeHTTP(w, r)
-		case ImageServiceCheckXenBootProcedure:
-			imageServiceCheckXenBootHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -509,16 +415,4 @@ func (UnimplementedImageServiceHandler) ListRegistries(context.Context, *v1.List
 
 func (UnimplementedImageServiceHandler) RemoveRegistry(context.Context, *v1.RemoveRegistryRequest) (*v1.RemoveRegistryResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.RemoveRegistry is not implemented"))
-}
-
-func (UnimplementedImageServiceHandler) FetchImage(context.Context, *v1.FetchImageRequest, *connect.ServerStream[v1.FetchImageResponse]) error {
-	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.FetchImage is not implemented"))
-}
-
-func (UnimplementedImageServiceHandler) CheckImageAccess(context.Context, *v1.CheckImageAccessRequest) (*v1.CheckImageAccessResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.CheckImageAccess is not implemented"))
-}
-
-func (UnimplementedImageServiceHandler) CheckXenBoot(context.Context, *v1.CheckXenBootRequest) (*v1.CheckXenBootResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.CheckXenBoot is not implemented"))
 }

@@ -44,12 +44,6 @@ const (
 	// MetricsServiceListUsageProcedure is the fully-qualified name of the MetricsService's ListUsage
 	// RPC.
 	MetricsServiceListUsageProcedure = "/argon.v1.MetricsService/ListUsage"
-	// MetricsServicePushSamplesProcedure is the fully-qualified name of the MetricsService's
-	// PushSamples RPC.
-	MetricsServicePushSamplesProcedure = "/argon.v1.MetricsService/PushSamples"
-	// MetricsServiceFetchSamplesProcedure is the fully-qualified name of the MetricsService's
-	// FetchSamples RPC.
-	MetricsServiceFetchSamplesProcedure = "/argon.v1.MetricsService/FetchSamples"
 )
 
 // MetricsServiceClient is a client for the argon.v1.MetricsService service.
@@ -59,10 +53,6 @@ type MetricsServiceClient interface {
 	GetServerMetrics(context.Context, *v1.GetServerMetricsRequest) (*v1.GetServerMetricsResponse, error)
 	// Returns the latest sample of every workload and server that the caller may read.
 	ListUsage(context.Context, *v1.ListUsageRequest) (*v1.ListUsageResponse, error)
-	// Stores the samples of the calling server and its workloads.
-	PushSamples(context.Context, *v1.PushSamplesRequest) (*v1.PushSamplesResponse, error)
-	// Returns the samples that this server stores.
-	FetchSamples(context.Context, *v1.FetchSamplesRequest) (*v1.FetchSamplesResponse, error)
 }
 
 // NewMetricsServiceClient constructs a client for the argon.v1.MetricsService service. By default,
@@ -94,18 +84,6 @@ func NewMetricsServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(metricsServiceMethods.ByName("ListUsage")),
 			connect.WithClientOptions(opts...),
 		),
-		pushSamples: connect.NewClient[v1.PushSamplesRequest, v1.PushSamplesResponse](
-			httpClient,
-			baseURL+MetricsServicePushSamplesProcedure,
-			connect.WithSchema(metricsServiceMethods.ByName("PushSamples")),
-			connect.WithClientOptions(opts...),
-		),
-		fetchSamples: connect.NewClient[v1.FetchSamplesRequest, v1.FetchSamplesResponse](
-			httpClient,
-			baseURL+MetricsServiceFetchSamplesProcedure,
-			connect.WithSchema(metricsServiceMethods.ByName("FetchSamples")),
-			connect.WithClientOptions(opts...),
-		),
 	}
 }
 
@@ -114,8 +92,6 @@ type metricsServiceClient struct {
 	getWorkloadMetrics *connect.Client[v1.GetWorkloadMetricsRequest, v1.GetWorkloadMetricsResponse]
 	getServerMetrics   *connect.Client[v1.GetServerMetricsRequest, v1.GetServerMetricsResponse]
 	listUsage          *connect.Client[v1.ListUsageRequest, v1.ListUsageResponse]
-	pushSamples        *connect.Client[v1.PushSamplesRequest, v1.PushSamplesResponse]
-	fetchSamples       *connect.Client[v1.FetchSamplesRequest, v1.FetchSamplesResponse]
 }
 
 // GetWorkloadMetrics calls argon.v1.MetricsService.GetWorkloadMetrics.
@@ -145,24 +121,6 @@ func (c *metricsServiceClient) ListUsage(ctx context.Context, req *v1.ListUsageR
 	return nil, err
 }
 
-// PushSamples calls argon.v1.MetricsService.PushSamples.
-func (c *metricsServiceClient) PushSamples(ctx context.Context, req *v1.PushSamplesRequest) (*v1.PushSamplesResponse, error) {
-	response, err := c.pushSamples.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// FetchSamples calls argon.v1.MetricsService.FetchSamples.
-func (c *metricsServiceClient) FetchSamples(ctx context.Context, req *v1.FetchSamplesRequest) (*v1.FetchSamplesResponse, error) {
-	response, err := c.fetchSamples.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // MetricsServiceHandler is an implementation of the argon.v1.MetricsService service.
 type MetricsServiceHandler interface {
 	// Returns the history of a machine, an instance, or the sum of the instances of an app.
@@ -170,10 +128,6 @@ type MetricsServiceHandler interface {
 	GetServerMetrics(context.Context, *v1.GetServerMetricsRequest) (*v1.GetServerMetricsResponse, error)
 	// Returns the latest sample of every workload and server that the caller may read.
 	ListUsage(context.Context, *v1.ListUsageRequest) (*v1.ListUsageResponse, error)
-	// Stores the samples of the calling server and its workloads.
-	PushSamples(context.Context, *v1.PushSamplesRequest) (*v1.PushSamplesResponse, error)
-	// Returns the samples that this server stores.
-	FetchSamples(context.Context, *v1.FetchSamplesRequest) (*v1.FetchSamplesResponse, error)
 }
 
 // NewMetricsServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -201,18 +155,6 @@ func NewMetricsServiceHandler(svc MetricsServiceHandler, opts ...connect.Handler
 		connect.WithSchema(metricsServiceMethods.ByName("ListUsage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	metricsServicePushSamplesHandler := connect.NewUnaryHandlerSimple(
-		MetricsServicePushSamplesProcedure,
-		svc.PushSamples,
-		connect.WithSchema(metricsServiceMethods.ByName("PushSamples")),
-		connect.WithHandlerOptions(opts...),
-	)
-	metricsServiceFetchSamplesHandler := connect.NewUnaryHandlerSimple(
-		MetricsServiceFetchSamplesProcedure,
-		svc.FetchSamples,
-		connect.WithSchema(metricsServiceMethods.ByName("FetchSamples")),
-		connect.WithHandlerOptions(opts...),
-	)
 	return "/argon.v1.MetricsService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case MetricsServiceGetWorkloadMetricsProcedure:
@@ -221,10 +163,6 @@ func NewMetricsServiceHandler(svc MetricsServiceHandler, opts ...connect.Handler
 			metricsServiceGetServerMetricsHandler.ServeHTTP(w, r)
 		case MetricsServiceListUsageProcedure:
 			metricsServiceListUsageHandler.ServeHTTP(w, r)
-		case MetricsServicePushSamplesProcedure:
-			metricsServicePushSamplesHandler.ServeHTTP(w, r)
-		case MetricsServiceFetchSamplesProcedure:
-			metricsServiceFetchSamplesHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -244,12 +182,4 @@ func (UnimplementedMetricsServiceHandler) GetServerMetrics(context.Context, *v1.
 
 func (UnimplementedMetricsServiceHandler) ListUsage(context.Context, *v1.ListUsageRequest) (*v1.ListUsageResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MetricsService.ListUsage is not implemented"))
-}
-
-func (UnimplementedMetricsServiceHandler) PushSamples(context.Context, *v1.PushSamplesRequest) (*v1.PushSamplesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MetricsService.PushSamples is not implemented"))
-}
-
-func (UnimplementedMetricsServiceHandler) FetchSamples(context.Context, *v1.FetchSamplesRequest) (*v1.FetchSamplesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MetricsService.FetchSamples is not implemented"))
 }

@@ -38,12 +38,6 @@ const (
 	// SecretServiceRotateSecretKeyProcedure is the fully-qualified name of the SecretService's
 	// RotateSecretKey RPC.
 	SecretServiceRotateSecretKeyProcedure = "/argon.v1.SecretService/RotateSecretKey"
-	// SecretServiceFetchSecretKeyProcedure is the fully-qualified name of the SecretService's
-	// FetchSecretKey RPC.
-	SecretServiceFetchSecretKeyProcedure = "/argon.v1.SecretService/FetchSecretKey"
-	// SecretServiceFetchSecretValueProcedure is the fully-qualified name of the SecretService's
-	// FetchSecretValue RPC.
-	SecretServiceFetchSecretValueProcedure = "/argon.v1.SecretService/FetchSecretValue"
 )
 
 // SecretServiceClient is a client for the argon.v1.SecretService service.
@@ -53,12 +47,6 @@ type SecretServiceClient interface {
 	// disconnects. It ends when all secrets are re-encrypted and the servers have deleted the old
 	// key.
 	RotateSecretKey(context.Context, *v1.RotateSecretKeyRequest) (*connect.ServerStreamForClient[v1.RotateSecretKeyResponse], error)
-	// Returns a secret encryption key if the called server has it. Only servers that may vote can call
-	// it.
-	FetchSecretKey(context.Context, *v1.FetchSecretKeyRequest) (*v1.FetchSecretKeyResponse, error)
-	// Returns the value of a secret that a machine or an app instance uses. Confined servers, which
-	// have no encryption key, call it on a voter for the workloads assigned to them.
-	FetchSecretValue(context.Context, *v1.FetchSecretValueRequest) (*v1.FetchSecretValueResponse, error)
 }
 
 // NewSecretServiceClient constructs a client for the argon.v1.SecretService service. By default, it
@@ -78,49 +66,17 @@ func NewSecretServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(secretServiceMethods.ByName("RotateSecretKey")),
 			connect.WithClientOptions(opts...),
 		),
-		fetchSecretKey: connect.NewClient[v1.FetchSecretKeyRequest, v1.FetchSecretKeyResponse](
-			httpClient,
-			baseURL+SecretServiceFetchSecretKeyProcedure,
-			connect.WithSchema(secretServiceMethods.ByName("FetchSecretKey")),
-			connect.WithClientOptions(opts...),
-		),
-		fetchSecretValue: connect.NewClient[v1.FetchSecretValueRequest, v1.FetchSecretValueResponse](
-			httpClient,
-			baseURL+SecretServiceFetchSecretValueProcedure,
-			connect.WithSchema(secretServiceMethods.ByName("FetchSecretValue")),
-			connect.WithClientOptions(opts...),
-		),
 	}
 }
 
 // secretServiceClient implements SecretServiceClient.
 type secretServiceClient struct {
-	rotateSecretKey  *connect.Client[v1.RotateSecretKeyRequest, v1.RotateSecretKeyResponse]
-	fetchSecretKey   *connect.Client[v1.FetchSecretKeyRequest, v1.FetchSecretKeyResponse]
-	fetchSecretValue *connect.Client[v1.FetchSecretValueRequest, v1.FetchSecretValueResponse]
+	rotateSecretKey *connect.Client[v1.RotateSecretKeyRequest, v1.RotateSecretKeyResponse]
 }
 
 // RotateSecretKey calls argon.v1.SecretService.RotateSecretKey.
 func (c *secretServiceClient) RotateSecretKey(ctx context.Context, req *v1.RotateSecretKeyRequest) (*connect.ServerStreamForClient[v1.RotateSecretKeyResponse], error) {
 	return c.rotateSecretKey.CallServerStream(ctx, connect.NewRequest(req))
-}
-
-// FetchSecretKey calls argon.v1.SecretService.FetchSecretKey.
-func (c *secretServiceClient) FetchSecretKey(ctx context.Context, req *v1.FetchSecretKeyRequest) (*v1.FetchSecretKeyResponse, error) {
-	response, err := c.fetchSecretKey.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// FetchSecretValue calls argon.v1.SecretService.FetchSecretValue.
-func (c *secretServiceClient) FetchSecretValue(ctx context.Context, req *v1.FetchSecretValueRequest) (*v1.FetchSecretValueResponse, error) {
-	response, err := c.fetchSecretValue.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
 }
 
 // SecretServiceHandler is an implementation of the argon.v1.SecretService service.
@@ -130,12 +86,6 @@ type SecretServiceHandler interface {
 	// disconnects. It ends when all secrets are re-encrypted and the servers have deleted the old
 	// key.
 	RotateSecretKey(context.Context, *v1.RotateSecretKeyRequest, *connect.ServerStream[v1.RotateSecretKeyResponse]) error
-	// Returns a secret encryption key if the called server has it. Only servers that may vote can call
-	// it.
-	FetchSecretKey(context.Context, *v1.FetchSecretKeyRequest) (*v1.FetchSecretKeyResponse, error)
-	// Returns the value of a secret that a machine or an app instance uses. Confined servers, which
-	// have no encryption key, call it on a voter for the workloads assigned to them.
-	FetchSecretValue(context.Context, *v1.FetchSecretValueRequest) (*v1.FetchSecretValueResponse, error)
 }
 
 // NewSecretServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -151,26 +101,10 @@ func NewSecretServiceHandler(svc SecretServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(secretServiceMethods.ByName("RotateSecretKey")),
 		connect.WithHandlerOptions(opts...),
 	)
-	secretServiceFetchSecretKeyHandler := connect.NewUnaryHandlerSimple(
-		SecretServiceFetchSecretKeyProcedure,
-		svc.FetchSecretKey,
-		connect.WithSchema(secretServiceMethods.ByName("FetchSecretKey")),
-		connect.WithHandlerOptions(opts...),
-	)
-	secretServiceFetchSecretValueHandler := connect.NewUnaryHandlerSimple(
-		SecretServiceFetchSecretValueProcedure,
-		svc.FetchSecretValue,
-		connect.WithSchema(secretServiceMethods.ByName("FetchSecretValue")),
-		connect.WithHandlerOptions(opts...),
-	)
 	return "/argon.v1.SecretService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case SecretServiceRotateSecretKeyProcedure:
 			secretServiceRotateSecretKeyHandler.ServeHTTP(w, r)
-		case SecretServiceFetchSecretKeyProcedure:
-			secretServiceFetchSecretKeyHandler.ServeHTTP(w, r)
-		case SecretServiceFetchSecretValueProcedure:
-			secretServiceFetchSecretValueHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -182,12 +116,4 @@ type UnimplementedSecretServiceHandler struct{}
 
 func (UnimplementedSecretServiceHandler) RotateSecretKey(context.Context, *v1.RotateSecretKeyRequest, *connect.ServerStream[v1.RotateSecretKeyResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.RotateSecretKey is not implemented"))
-}
-
-func (UnimplementedSecretServiceHandler) FetchSecretKey(context.Context, *v1.FetchSecretKeyRequest) (*v1.FetchSecretKeyResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.FetchSecretKey is not implemented"))
-}
-
-func (UnimplementedSecretServiceHandler) FetchSecretValue(context.Context, *v1.FetchSecretValueRequest) (*v1.FetchSecretValueResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.SecretService.FetchSecretValue is not implemented"))
 }

@@ -60,20 +60,12 @@ const (
 	// ServerServiceDiscoverServersProcedure is the fully-qualified name of the ServerService's
 	// DiscoverServers RPC.
 	ServerServiceDiscoverServersProcedure = "/argon.v1.ServerService/DiscoverServers"
-	// ServerServiceIntroduceProcedure is the fully-qualified name of the ServerService's Introduce RPC.
-	ServerServiceIntroduceProcedure = "/argon.v1.ServerService/Introduce"
 	// ServerServiceReadLogProcedure is the fully-qualified name of the ServerService's ReadLog RPC.
 	ServerServiceReadLogProcedure = "/argon.v1.ServerService/ReadLog"
 	// ServerServiceDiagnoseProcedure is the fully-qualified name of the ServerService's Diagnose RPC.
 	ServerServiceDiagnoseProcedure = "/argon.v1.ServerService/Diagnose"
 	// ServerServiceFindRouteProcedure is the fully-qualified name of the ServerService's FindRoute RPC.
 	ServerServiceFindRouteProcedure = "/argon.v1.ServerService/FindRoute"
-	// ServerServiceGetNicCountersProcedure is the fully-qualified name of the ServerService's
-	// GetNicCounters RPC.
-	ServerServiceGetNicCountersProcedure = "/argon.v1.ServerService/GetNicCounters"
-	// ServerServiceGetHostResourcesProcedure is the fully-qualified name of the ServerService's
-	// GetHostResources RPC.
-	ServerServiceGetHostResourcesProcedure = "/argon.v1.ServerService/GetHostResources"
 	// ServerServiceAddDiskProcedure is the fully-qualified name of the ServerService's AddDisk RPC.
 	ServerServiceAddDiskProcedure = "/argon.v1.ServerService/AddDisk"
 	// ServerServiceSetDiskProcedure is the fully-qualified name of the ServerService's SetDisk RPC.
@@ -103,9 +95,6 @@ type ServerServiceClient interface {
 	// Restores contact in both directions between this server and other servers of the cluster whose
 	// addresses have changed. It works without a quorum.
 	DiscoverServers(context.Context, *v1.DiscoverServersRequest) (*v1.DiscoverServersResponse, error)
-	// Announces the calling server's endpoint, authenticated by its certificate, and returns the known
-	// endpoints of other servers. It is for servers only and works without a quorum.
-	Introduce(context.Context, *v1.IntroduceRequest) (*v1.IntroduceResponse, error)
 	// Streams the log of a server's daemon and supervisor. For the called server, it works without a
 	// quorum and before a cluster exists.
 	ReadLog(context.Context, *v1.ReadLogRequest) (*connect.ServerStreamForClient[v1.ReadLogResponse], error)
@@ -114,11 +103,6 @@ type ServerServiceClient interface {
 	Diagnose(context.Context, *v1.DiagnoseRequest) (*connect.ServerStreamForClient[v1.DiagnoseResponse], error)
 	// Looks up the route to an address in the kernel of a server's host. No packet is sent.
 	FindRoute(context.Context, *v1.FindRouteRequest) (*v1.FindRouteResponse, error)
-	// Returns the anti-spoofing counters of the NICs on the server that receives the request.
-	GetNicCounters(context.Context, *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error)
-	// Lists the replicas, processes, mounts and sockets that the receiving server holds for workloads
-	// and volumes.
-	GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error)
 	// Adds a disk to a server. The path may be an empty device, an empty directory, or a disk that this
 	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
 	// are adopted.
@@ -193,12 +177,6 @@ func NewServerServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(serverServiceMethods.ByName("DiscoverServers")),
 			connect.WithClientOptions(opts...),
 		),
-		introduce: connect.NewClient[v1.IntroduceRequest, v1.IntroduceResponse](
-			httpClient,
-			baseURL+ServerServiceIntroduceProcedure,
-			connect.WithSchema(serverServiceMethods.ByName("Introduce")),
-			connect.WithClientOptions(opts...),
-		),
 		readLog: connect.NewClient[v1.ReadLogRequest, v1.ReadLogResponse](
 			httpClient,
 			baseURL+ServerServiceReadLogProcedure,
@@ -215,18 +193,6 @@ func NewServerServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			httpClient,
 			baseURL+ServerServiceFindRouteProcedure,
 			connect.WithSchema(serverServiceMethods.ByName("FindRoute")),
-			connect.WithClientOptions(opts...),
-		),
-		getNicCounters: connect.NewClient[v1.GetNicCountersRequest, v1.GetNicCountersResponse](
-			httpClient,
-			baseURL+ServerServiceGetNicCountersProcedure,
-			connect.WithSchema(serverServiceMethods.ByName("GetNicCounters")),
-			connect.WithClientOptions(opts...),
-		),
-		getHostResources: connect.NewClient[v1.GetHostResourcesRequest, v1.GetHostResourcesResponse](
-			httpClient,
-			baseURL+ServerServiceGetHostResourcesProcedure,
-			connect.WithSchema(serverServiceMethods.ByName("GetHostResources")),
 			connect.WithClientOptions(opts...),
 		),
 		addDisk: connect.NewClient[v1.AddDiskRequest, v1.AddDiskResponse](
@@ -255,12 +221,9 @@ type serverServiceClient struct {
 	setServer        *connect.Client[v1.SetServerRequest, v1.SetServerResponse]
 	setServerRoles   *connect.Client[v1.SetServerRolesRequest, v1.SetServerRolesResponse]
 	discoverServers  *connect.Client[v1.DiscoverServersRequest, v1.DiscoverServersResponse]
-	introduce        *connect.Client[v1.IntroduceRequest, v1.IntroduceResponse]
 	readLog          *connect.Client[v1.ReadLogRequest, v1.ReadLogResponse]
 	diagnose         *connect.Client[v1.DiagnoseRequest, v1.DiagnoseResponse]
 	findRoute        *connect.Client[v1.FindRouteRequest, v1.FindRouteResponse]
-	getNicCounters   *connect.Client[v1.GetNicCountersRequest, v1.GetNicCountersResponse]
-	getHostResources *connect.Client[v1.GetHostResourcesRequest, v1.GetHostResourcesResponse]
 	addDisk          *connect.Client[v1.AddDiskRequest, v1.AddDiskResponse]
 	setDisk          *connect.Client[v1.SetDiskRequest, v1.SetDiskResponse]
 }
@@ -346,15 +309,6 @@ func (c *serverServiceClient) DiscoverServers(ctx context.Context, req *v1.Disco
 	return nil, err
 }
 
-// Introduce calls argon.v1.ServerService.Introduce.
-func (c *serverServiceClient) Introduce(ctx context.Context, req *v1.IntroduceRequest) (*v1.IntroduceResponse, error) {
-	response, err := c.introduce.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // ReadLog calls argon.v1.ServerService.ReadLog.
 func (c *serverServiceClient) ReadLog(ctx context.Context, req *v1.ReadLogRequest) (*connect.ServerStreamForClient[v1.ReadLogResponse], error) {
 	return c.readLog.CallServerStream(ctx, connect.NewRequest(req))
@@ -368,24 +322,6 @@ func (c *serverServiceClient) Diagnose(ctx context.Context, req *v1.DiagnoseRequ
 // FindRoute calls argon.v1.ServerService.FindRoute.
 func (c *serverServiceClient) FindRoute(ctx context.Context, req *v1.FindRouteRequest) (*v1.FindRouteResponse, error) {
 	response, err := c.findRoute.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetNicCounters calls argon.v1.ServerService.GetNicCounters.
-func (c *serverServiceClient) GetNicCounters(ctx context.Context, req *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error) {
-	response, err := c.getNicCounters.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetHostResources calls argon.v1.ServerService.GetHostResources.
-func (c *serverServiceClient) GetHostResources(ctx context.Context, req *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error) {
-	response, err := c.getHostResources.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -433,9 +369,6 @@ type ServerServiceHandler interface {
 	// Restores contact in both directions between this server and other servers of the cluster whose
 	// addresses have changed. It works without a quorum.
 	DiscoverServers(context.Context, *v1.DiscoverServersRequest) (*v1.DiscoverServersResponse, error)
-	// Announces the calling server's endpoint, authenticated by its certificate, and returns the known
-	// endpoints of other servers. It is for servers only and works without a quorum.
-	Introduce(context.Context, *v1.IntroduceRequest) (*v1.IntroduceResponse, error)
 	// Streams the log of a server's daemon and supervisor. For the called server, it works without a
 	// quorum and before a cluster exists.
 	ReadLog(context.Context, *v1.ReadLogRequest, *connect.ServerStream[v1.ReadLogResponse]) error
@@ -444,11 +377,6 @@ type ServerServiceHandler interface {
 	Diagnose(context.Context, *v1.DiagnoseRequest, *connect.ServerStream[v1.DiagnoseResponse]) error
 	// Looks up the route to an address in the kernel of a server's host. No packet is sent.
 	FindRoute(context.Context, *v1.FindRouteRequest) (*v1.FindRouteResponse, error)
-	// Returns the anti-spoofing counters of the NICs on the server that receives the request.
-	GetNicCounters(context.Context, *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error)
-	// Lists the replicas, processes, mounts and sockets that the receiving server holds for workloads
-	// and volumes.
-	GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error)
 	// Adds a disk to a server. The path may be an empty device, an empty directory, or a disk that this
 	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
 	// are adopted.
@@ -519,12 +447,6 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(serverServiceMethods.ByName("DiscoverServers")),
 		connect.WithHandlerOptions(opts...),
 	)
-	serverServiceIntroduceHandler := connect.NewUnaryHandlerSimple(
-		ServerServiceIntroduceProcedure,
-		svc.Introduce,
-		connect.WithSchema(serverServiceMethods.ByName("Introduce")),
-		connect.WithHandlerOptions(opts...),
-	)
 	serverServiceReadLogHandler := connect.NewServerStreamHandlerSimple(
 		ServerServiceReadLogProcedure,
 		svc.ReadLog,
@@ -541,18 +463,6 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 		ServerServiceFindRouteProcedure,
 		svc.FindRoute,
 		connect.WithSchema(serverServiceMethods.ByName("FindRoute")),
-		connect.WithHandlerOptions(opts...),
-	)
-	serverServiceGetNicCountersHandler := connect.NewUnaryHandlerSimple(
-		ServerServiceGetNicCountersProcedure,
-		svc.GetNicCounters,
-		connect.WithSchema(serverServiceMethods.ByName("GetNicCounters")),
-		connect.WithHandlerOptions(opts...),
-	)
-	serverServiceGetHostResourcesHandler := connect.NewUnaryHandlerSimple(
-		ServerServiceGetHostResourcesProcedure,
-		svc.GetHostResources,
-		connect.WithSchema(serverServiceMethods.ByName("GetHostResources")),
 		connect.WithHandlerOptions(opts...),
 	)
 	serverServiceAddDiskHandler := connect.NewUnaryHandlerSimple(
@@ -587,18 +497,12 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 			serverServiceSetServerRolesHandler.ServeHTTP(w, r)
 		case ServerServiceDiscoverServersProcedure:
 			serverServiceDiscoverServersHandler.ServeHTTP(w, r)
-		case ServerServiceIntroduceProcedure:
-			serverServiceIntroduceHandler.ServeHTTP(w, r)
 		case ServerServiceReadLogProcedure:
 			serverServiceReadLogHandler.ServeHTTP(w, r)
 		case ServerServiceDiagnoseProcedure:
 			serverServiceDiagnoseHandler.ServeHTTP(w, r)
 		case ServerServiceFindRouteProcedure:
 			serverServiceFindRouteHandler.ServeHTTP(w, r)
-		case ServerServiceGetNicCountersProcedure:
-			serverServiceGetNicCountersHandler.ServeHTTP(w, r)
-		case ServerServiceGetHostResourcesProcedure:
-			serverServiceGetHostResourcesHandler.ServeHTTP(w, r)
 		case ServerServiceAddDiskProcedure:
 			serverServiceAddDiskHandler.ServeHTTP(w, r)
 		case ServerServiceSetDiskProcedure:
@@ -648,10 +552,6 @@ func (UnimplementedServerServiceHandler) DiscoverServers(context.Context, *v1.Di
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.DiscoverServers is not implemented"))
 }
 
-func (UnimplementedServerServiceHandler) Introduce(context.Context, *v1.IntroduceRequest) (*v1.IntroduceResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.Introduce is not implemented"))
-}
-
 func (UnimplementedServerServiceHandler) ReadLog(context.Context, *v1.ReadLogRequest, *connect.ServerStream[v1.ReadLogResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.ReadLog is not implemented"))
 }
@@ -662,14 +562,6 @@ func (UnimplementedServerServiceHandler) Diagnose(context.Context, *v1.DiagnoseR
 
 func (UnimplementedServerServiceHandler) FindRoute(context.Context, *v1.FindRouteRequest) (*v1.FindRouteResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.FindRoute is not implemented"))
-}
-
-func (UnimplementedServerServiceHandler) GetNicCounters(context.Context, *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.GetNicCounters is not implemented"))
-}
-
-func (UnimplementedServerServiceHandler) GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.GetHostResources is not implemented"))
 }
 
 func (UnimplementedServerServiceHandler) AddDisk(context.Context, *v1.AddDiskRequest) (*v1.AddDiskResponse, error) {

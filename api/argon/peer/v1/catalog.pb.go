@@ -4,11 +4,12 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        (unknown)
-// source: argon/v1/catalog_service.proto
+// source: argon/peer/v1/catalog.proto
 
-package argonv1
+package peerv1
 
 import (
+	v1 "github.com/argon-cluster/argon/api/argon/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -41,7 +42,7 @@ type FollowCatalogRequest struct {
 
 func (x *FollowCatalogRequest) Reset() {
 	*x = FollowCatalogRequest{}
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[0]
+	mi := &file_argon_peer_v1_catalog_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -53,7 +54,7 @@ func (x *FollowCatalogRequest) String() string {
 func (*FollowCatalogRequest) ProtoMessage() {}
 
 func (x *FollowCatalogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[0]
+	mi := &file_argon_peer_v1_catalog_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -66,7 +67,7 @@ func (x *FollowCatalogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowCatalogRequest.ProtoReflect.Descriptor instead.
 func (*FollowCatalogRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_catalog_service_proto_rawDescGZIP(), []int{0}
+	return file_argon_peer_v1_catalog_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *FollowCatalogRequest) GetRevision() int64 {
@@ -101,7 +102,7 @@ type KnownServers struct {
 
 func (x *KnownServers) Reset() {
 	*x = KnownServers{}
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[1]
+	mi := &file_argon_peer_v1_catalog_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -113,7 +114,7 @@ func (x *KnownServers) String() string {
 func (*KnownServers) ProtoMessage() {}
 
 func (x *KnownServers) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[1]
+	mi := &file_argon_peer_v1_catalog_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -126,7 +127,7 @@ func (x *KnownServers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownServers.ProtoReflect.Descriptor instead.
 func (*KnownServers) Descriptor() ([]byte, []int) {
-	return file_argon_v1_catalog_service_proto_rawDescGZIP(), []int{1}
+	return file_argon_peer_v1_catalog_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *KnownServers) GetRevision() int64 {
@@ -151,7 +152,7 @@ type FollowCatalogResponse struct {
 	// More responses follow for the same revision.
 	More bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
 	// If unset, the cluster record is unchanged.
-	Cluster *Cluster `protobuf:"bytes,4,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Cluster *v1.Cluster `protobuf:"bytes,4,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	// The catalog is full and rejects writes that would grow it.
 	Full bool `protobuf:"varint,5,opt,name=full,proto3" json:"full,omitempty"`
 	// How long the responding server has been without updates from the catalog.
@@ -165,7 +166,7 @@ type FollowCatalogResponse struct {
 
 func (x *FollowCatalogResponse) Reset() {
 	*x = FollowCatalogResponse{}
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[2]
+	mi := &file_argon_peer_v1_catalog_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -177,7 +178,7 @@ func (x *FollowCatalogResponse) String() string {
 func (*FollowCatalogResponse) ProtoMessage() {}
 
 func (x *FollowCatalogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[2]
+	mi := &file_argon_peer_v1_catalog_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -190,7 +191,7 @@ func (x *FollowCatalogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowCatalogResponse.ProtoReflect.Descriptor instead.
 func (*FollowCatalogResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_catalog_service_proto_rawDescGZIP(), []int{2}
+	return file_argon_peer_v1_catalog_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *FollowCatalogResponse) GetRevision() int64 {
@@ -214,7 +215,7 @@ func (x *FollowCatalogResponse) GetMore() bool {
 	return false
 }
 
-func (x *FollowCatalogResponse) GetCluster() *Cluster {
+func (x *FollowCatalogResponse) GetCluster() *v1.Cluster {
 	if x != nil {
 		return x.Cluster
 	}
@@ -256,7 +257,7 @@ type CatalogRecord struct {
 
 func (x *CatalogRecord) Reset() {
 	*x = CatalogRecord{}
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[3]
+	mi := &file_argon_peer_v1_catalog_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -268,7 +269,7 @@ func (x *CatalogRecord) String() string {
 func (*CatalogRecord) ProtoMessage() {}
 
 func (x *CatalogRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_catalog_service_proto_msgTypes[3]
+	mi := &file_argon_peer_v1_catalog_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -281,7 +282,7 @@ func (x *CatalogRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CatalogRecord.ProtoReflect.Descriptor instead.
 func (*CatalogRecord) Descriptor() ([]byte, []int) {
-	return file_argon_v1_catalog_service_proto_rawDescGZIP(), []int{3}
+	return file_argon_peer_v1_catalog_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CatalogRecord) GetKind() string {
@@ -305,22 +306,22 @@ func (x *CatalogRecord) GetValue() []byte {
 	return nil
 }
 
-var File_argon_v1_catalog_service_proto protoreflect.FileDescriptor
+var File_argon_peer_v1_catalog_proto protoreflect.FileDescriptor
 
-const file_argon_v1_catalog_service_proto_rawDesc = "" +
+const file_argon_peer_v1_catalog_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/catalog_service.proto\x12\bargon.v1\x1a\x16argon/v1/cluster.proto\x1a\x19argon/v1/permission.proto\x1a\x1egoogle/protobuf/duration.proto\"\x8e\x01\n" +
+	"\x1bargon/peer/v1/catalog.proto\x12\rargon.peer.v1\x1a\x16argon/v1/cluster.proto\x1a\x19argon/v1/permission.proto\x1a\x1egoogle/protobuf/duration.proto\"\x93\x01\n" +
 	"\x14FollowCatalogRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x1d\n" +
 	"\n" +
-	"volume_ids\x18\x02 \x03(\tR\tvolumeIds\x12;\n" +
-	"\rknown_servers\x18\x03 \x01(\v2\x16.argon.v1.KnownServersR\fknownServers\"@\n" +
+	"volume_ids\x18\x02 \x03(\tR\tvolumeIds\x12@\n" +
+	"\rknown_servers\x18\x03 \x01(\v2\x1b.argon.peer.v1.KnownServersR\fknownServers\"@\n" +
 	"\fKnownServers\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\rR\x05count\"\x91\x02\n" +
+	"\x05count\x18\x02 \x01(\rR\x05count\"\x96\x02\n" +
 	"\x15FollowCatalogResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x03R\brevision\x121\n" +
-	"\arecords\x18\x02 \x03(\v2\x17.argon.v1.CatalogRecordR\arecords\x12\x12\n" +
+	"\brevision\x18\x01 \x01(\x03R\brevision\x126\n" +
+	"\arecords\x18\x02 \x03(\v2\x1c.argon.peer.v1.CatalogRecordR\arecords\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12+\n" +
 	"\acluster\x18\x04 \x01(\v2\x11.argon.v1.ClusterR\acluster\x12\x12\n" +
 	"\x04full\x18\x05 \x01(\bR\x04full\x121\n" +
@@ -330,39 +331,39 @@ const file_argon_v1_catalog_service_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x19\n" +
 	"\x05value\x18\x03 \x01(\fH\x00R\x05value\x88\x01\x01B\b\n" +
-	"\x06_value2{\n" +
-	"\x0eCatalogService\x12i\n" +
-	"\rFollowCatalog\x12\x1e.argon.v1.FollowCatalogRequest\x1a\x1f.argon.v1.FollowCatalogResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\acatalog\x10\x01\x18\x03 \x01(\x010\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x06_value2\x85\x01\n" +
+	"\x0eCatalogService\x12s\n" +
+	"\rFollowCatalog\x12#.argon.peer.v1.FollowCatalogRequest\x1a$.argon.peer.v1.FollowCatalogResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\acatalog\x10\x01\x18\x03 \x01(\x010\x01B9Z7github.com/argon-cluster/argon/api/argon/peer/v1;peerv1b\x06proto3"
 
 var (
-	file_argon_v1_catalog_service_proto_rawDescOnce sync.Once
-	file_argon_v1_catalog_service_proto_rawDescData []byte
+	file_argon_peer_v1_catalog_proto_rawDescOnce sync.Once
+	file_argon_peer_v1_catalog_proto_rawDescData []byte
 )
 
-func file_argon_v1_catalog_service_proto_rawDescGZIP() []byte {
-	file_argon_v1_catalog_service_proto_rawDescOnce.Do(func() {
-		file_argon_v1_catalog_service_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_argon_v1_catalog_service_proto_rawDesc), len(file_argon_v1_catalog_service_proto_rawDesc)))
+func file_argon_peer_v1_catalog_proto_rawDescGZIP() []byte {
+	file_argon_peer_v1_catalog_proto_rawDescOnce.Do(func() {
+		file_argon_peer_v1_catalog_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_argon_peer_v1_catalog_proto_rawDesc), len(file_argon_peer_v1_catalog_proto_rawDesc)))
 	})
-	return file_argon_v1_catalog_service_proto_rawDescData
+	return file_argon_peer_v1_catalog_proto_rawDescData
 }
 
-var file_argon_v1_catalog_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
-var file_argon_v1_catalog_service_proto_goTypes = []any{
-	(*FollowCatalogRequest)(nil),  // 0: argon.v1.FollowCatalogRequest
-	(*KnownServers)(nil),          // 1: argon.v1.KnownServers
-	(*FollowCatalogResponse)(nil), // 2: argon.v1.FollowCatalogResponse
-	(*CatalogRecord)(nil),         // 3: argon.v1.CatalogRecord
-	(*Cluster)(nil),               // 4: argon.v1.Cluster
+var file_argon_peer_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_argon_peer_v1_catalog_proto_goTypes = []any{
+	(*FollowCatalogRequest)(nil),  // 0: argon.peer.v1.FollowCatalogRequest
+	(*KnownServers)(nil),          // 1: argon.peer.v1.KnownServers
+	(*FollowCatalogResponse)(nil), // 2: argon.peer.v1.FollowCatalogResponse
+	(*CatalogRecord)(nil),         // 3: argon.peer.v1.CatalogRecord
+	(*v1.Cluster)(nil),            // 4: argon.v1.Cluster
 	(*durationpb.Duration)(nil),   // 5: google.protobuf.Duration
 }
-var file_argon_v1_catalog_service_proto_depIdxs = []int32{
-	1, // 0: argon.v1.FollowCatalogRequest.known_servers:type_name -> argon.v1.KnownServers
-	3, // 1: argon.v1.FollowCatalogResponse.records:type_name -> argon.v1.CatalogRecord
-	4, // 2: argon.v1.FollowCatalogResponse.cluster:type_name -> argon.v1.Cluster
-	5, // 3: argon.v1.FollowCatalogResponse.behind:type_name -> google.protobuf.Duration
-	0, // 4: argon.v1.CatalogService.FollowCatalog:input_type -> argon.v1.FollowCatalogRequest
-	2, // 5: argon.v1.CatalogService.FollowCatalog:output_type -> argon.v1.FollowCatalogResponse
+var file_argon_peer_v1_catalog_proto_depIdxs = []int32{
+	1, // 0: argon.peer.v1.FollowCatalogRequest.known_servers:type_name -> argon.peer.v1.KnownServers
+	3, // 1: argon.peer.v1.FollowCatalogResponse.records:type_name -> argon.peer.v1.CatalogRecord
+	4, // 2: argon.peer.v1.FollowCatalogResponse.cluster:type_name -> argon.v1.Cluster
+	5, // 3: argon.peer.v1.FollowCatalogResponse.behind:type_name -> google.protobuf.Duration
+	0, // 4: argon.peer.v1.CatalogService.FollowCatalog:input_type -> argon.peer.v1.FollowCatalogRequest
+	2, // 5: argon.peer.v1.CatalogService.FollowCatalog:output_type -> argon.peer.v1.FollowCatalogResponse
 	5, // [5:6] is the sub-list for method output_type
 	4, // [4:5] is the sub-list for method input_type
 	4, // [4:4] is the sub-list for extension type_name
@@ -370,29 +371,27 @@ var file_argon_v1_catalog_service_proto_depIdxs = []int32{
 	0, // [0:4] is the sub-list for field type_name
 }
 
-func init() { file_argon_v1_catalog_service_proto_init() }
-func file_argon_v1_catalog_service_proto_init() {
-	if File_argon_v1_catalog_service_proto != nil {
+func init() { file_argon_peer_v1_catalog_proto_init() }
+func file_argon_peer_v1_catalog_proto_init() {
+	if File_argon_peer_v1_catalog_proto != nil {
 		return
 	}
-	file_argon_v1_cluster_proto_init()
-	file_argon_v1_permission_proto_init()
-	file_argon_v1_catalog_service_proto_msgTypes[3].OneofWrappers = []any{}
+	file_argon_peer_v1_catalog_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_catalog_service_proto_rawDesc), len(file_argon_v1_catalog_service_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_peer_v1_catalog_proto_rawDesc), len(file_argon_peer_v1_catalog_proto_rawDesc)),
 			NumEnums:      0,
 			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
-		GoTypes:           file_argon_v1_catalog_service_proto_goTypes,
-		DependencyIndexes: file_argon_v1_catalog_service_proto_depIdxs,
-		MessageInfos:      file_argon_v1_catalog_service_proto_msgTypes,
+		GoTypes:           file_argon_peer_v1_catalog_proto_goTypes,
+		DependencyIndexes: file_argon_peer_v1_catalog_proto_depIdxs,
+		MessageInfos:      file_argon_peer_v1_catalog_proto_msgTypes,
 	}.Build()
-	File_argon_v1_catalog_service_proto = out.File
-	file_argon_v1_catalog_service_proto_goTypes = nil
-	file_argon_v1_catalog_service_proto_depIdxs = nil
+	File_argon_peer_v1_catalog_proto = out.File
+	file_argon_peer_v1_catalog_proto_goTypes = nil
+	file_argon_peer_v1_catalog_proto_depIdxs = nil
 }
