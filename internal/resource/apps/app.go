@@ -325,13 +325,12 @@ func (s Service) WatchApp(ctx context.Context, req *argonv1.WatchAppRequest, str
 // RemoveApp removes an app and its instances, and returns once they are gone. The app's volumes are
 // kept.
 func (s Service) RemoveApp(ctx context.Context, req *argonv1.RemoveAppRequest) (*argonv1.RemoveAppResponse, error) {
-	return s.Remove(ctx, req, func(_ *catalog.State, app *argonv1.App) error { return checkNotShare(app) })
+	return s.Remove(ctx, req, func(_ *catalog.State, _ *catalog.Txn, app *argonv1.App) error { return checkNotShare(app) })
 }
 
-// Remove is like RemoveApp, but also removes the app of a share. It first calls check, in the same
-// transaction, and fails if check does.
+// Remove is like RemoveApp, but also removes the app of a share. It first calls plan, in the same transaction.
 func (s Service) Remove(
-	ctx context.Context, req *argonv1.RemoveAppRequest, check func(*catalog.State, *argonv1.App) error,
+	ctx context.Context, req *argonv1.RemoveAppRequest, plan func(*catalog.State, *catalog.Txn, *argonv1.App) error,
 ) (*argonv1.RemoveAppResponse, error) {
 	var id string
 	var kept []string
@@ -340,7 +339,7 @@ func (s Service) Remove(
 		if !ok {
 			return resource.NotFound("app", req.GetName())
 		}
-		if err := check(st, app); err != nil {
+		if err := plan(st, txn, app); err != nil {
 			return err
 		}
 		id, kept = app.GetMeta().GetId(), nil

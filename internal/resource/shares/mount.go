@@ -94,7 +94,7 @@ func (s Service) UnmountShare(ctx context.Context, req *argonv1.UnmountShareRequ
 	if err != nil {
 		return nil, err
 	}
-	check := func(_ *catalog.State, app *argonv1.App) error {
+	check := func(_ *catalog.State, _ *catalog.Txn, app *argonv1.App) error {
 		if t := app.GetSpec().GetTemplate(); record.ServerMount(t) == nil || t.GetShares()[0].GetName() != req.GetName() {
 			return resource.Errorf(resource.ReasonNotFound, "server %s does not mount share %s at %s",
 				req.GetServer(), req.GetName(), req.GetPath())
@@ -102,7 +102,7 @@ func (s Service) UnmountShare(ctx context.Context, req *argonv1.UnmountShareRequ
 		return nil
 	}
 	holder := holderName(catalog.Named(&st.Servers, req.GetServer()), req.GetPath())
-	if err := check(st, catalog.Named(&st.Apps, holder)); err != nil {
+	if err := check(st, nil, catalog.Named(&st.Apps, holder)); err != nil {
 		return nil, err
 	}
 	if _, err := (apps.Service{Env: s.Env}).Remove(ctx,

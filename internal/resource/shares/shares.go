@@ -8,7 +8,6 @@ package shares
 import (
 	"cmp"
 	"context"
-	"errors"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -187,8 +186,7 @@ func (s Service) GetShare(ctx context.Context, req *argonv1.GetShareRequest) (*a
 	return &argonv1.GetShareResponse{Share: view}, nil
 }
 
-// RemoveShare removes a share's file server and then its volume, and returns once both are gone. If
-// it is interrupted between the two, a volume with files remains as an ordinary volume.
+// RemoveShare marks a share's file server and its volume for removal in one transaction, and returns once both are gone.
 func (s Service) RemoveShare(ctx context.Context, req *argonv1.RemoveShareRequest) (*argonv1.RemoveShareResponse, error) {
 	name := req.GetName()
 	v, err := s.get(ctx, name)
@@ -199,8 +197,10 @@ func (s Service) RemoveShare(ctx context.Context, req *argonv1.RemoveShareReques
 		return nil, resource.Invalidf("share %s: only files in a Ceph store can be abandoned", name)
 	}
 	removal := &argonv1.RemoveAppRequest{Name: name, Revision: req.GetRevision(), Force: true, AcceptLoss: true}
-	_, err = apps.Service{Env: s.Env}.Remove(ctx, removal, func(st *catalog.State, app *argonv1.App) error {
-		return s.checkRemovable(st, app, req)
+	var volumeID string
+	_, err = apps.Service{Env: s.Env}.Remove(ctx, removal, func(st *catalog.State, txn *catalog.Txn, app *argonv1.App) error {
+		volumeID = st.IDOfName(catalog.KindVolume, st.Project(), v.GetVolume())
+		return s.planRemoval(st, txn, app, req)
 	})
 	if err != nil && req.GetAbandon() {
 		err = s.abandon(ctx, v.GetMeta().GetId(), err)
@@ -208,18 +208,12 @@ func (s Service) RemoveShare(ctx context.Context, req *argonv1.RemoveShareReques
 	if err != nil {
 		return nil, err
 	}
-	_, err = volumes.Service{Env: s.Env}.RemoveVolume(ctx, &argonv1.RemoveVolumeRequest{Name: v.GetVolume(), AcceptLoss: true})
-	if coded, ok := errors.AsType[*resource.Error](err); ok && coded.Detail.GetReason() == resource.ReasonNotFound {
-		err = nil // The controller creates and removes the recovery volume of a share in Ceph.
-	}
-	if err != nil {
-		return nil, err
-	}
-	return &argonv1.RemoveShareResponse{}, nil
+	_, err = s.Env.Await(ctx, func(st *catalog.State) bool { return volumes.IsRemoved(st, volumeID) })
+	return &argonv1.RemoveShareResponse{}, err
 }
 
-// checkRemovable returns an error unless both a share and its volume can be removed.
-func (s Service) checkRemovable(st *catalog.State, app *argonv1.App, req *argonv1.RemoveShareRequest) error {
+// planRemoval checks that a share can be removed, and adds the removal of its volume to txn.
+func (s Service) planRemoval(st *catalog.State, txn *catalog.Txn, app *argonv1.App, req *argonv1.RemoveShareRequest) error {
 	is := resource.Object{Kind: kind, Name: req.GetName()}
 	if !record.IsShare(app) {
 		return resource.NotFound(kind, is.Name)
@@ -237,7 +231,7 @@ func (s Service) checkRemovable(st *catalog.State, app *argonv1.App, req *argonv
 	if v == nil {
 		return resource.CheckLosses(is, req, losses)
 	}
-	if err := volumes.PlanRemove(s.Env, st, new(catalog.Txn), v); err != nil { // only a check; the transaction is discarded
+	if err := volumes.PlanRemove(s.Env, st, txn, v); err != nil {
 		return err
 	}
 	if app.GetSubvolume() == nil {
