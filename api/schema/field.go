@@ -32,6 +32,16 @@ func IsCreateOnly(f protoreflect.FieldDescriptor) bool {
 	return proto.GetExtension(f.Options(), argonv1.E_CreateOnly).(bool)
 }
 
+// NeedsStop reports whether a field can be changed only while its workload is stopped.
+func NeedsStop(f protoreflect.FieldDescriptor) bool {
+	return proto.GetExtension(f.Options(), argonv1.E_NeedsStop).(bool)
+}
+
+// IsVMOnly reports whether a field of a machine's spec does not apply to the instances of an app.
+func IsVMOnly(f protoreflect.FieldDescriptor) bool {
+	return proto.GetExtension(f.Options(), argonv1.E_VmOnly).(bool)
+}
+
 // NamesSecret reports whether a field names a secret whose value is copied to another field. See Field.SecretTarget.
 func NamesSecret(f protoreflect.FieldDescriptor) bool { return secretFor(f) != "" }
 
@@ -58,9 +68,12 @@ type Field struct {
 	parents []protoreflect.FieldDescriptor
 }
 
-// Fields returns the fields in the spec of a resource or a record that have a matching option. It does not look into
+// Fields returns the fields in the spec of r that have a matching option. It does not look into
 // lists and maps.
-func Fields(r Object, matches func(protoreflect.FieldDescriptor) bool) (found []Field) {
+func Fields(r proto.Message, matches func(protoreflect.FieldDescriptor) bool) (found []Field) {
+	if Spec(r) == nil {
+		return nil
+	}
 	spec := Spec(r).ProtoReflect().Descriptor()
 	all, ok := withOptions.Load(spec)
 	if !ok {

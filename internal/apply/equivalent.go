@@ -49,7 +49,9 @@ func sameString(field protoreflect.Name, want, have string) bool {
 		return strings.EqualFold(want, have)
 	case "recovery_key":
 		key, err := repo.ParseKey(want)
-		return err == nil && key.Encode() == have
+		return want == "" || err == nil && key.Encode() == have
+	case "credentials":
+		return want == ""
 	case "mac":
 		a, errA := net.ParseMAC(want)
 		b, errB := net.ParseMAC(have)

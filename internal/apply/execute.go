@@ -143,28 +143,14 @@ func (s Step) mask() *fieldmaskpb.FieldMask {
 	return m
 }
 
-// changeMachine updates a machine's spec and ports, and starts or stops it as needed.
+// changeMachine updates a machine's spec, and starts or stops it as needed.
 func changeMachine(ctx context.Context, c Service, s Step, as *argonv1.CreateMachineRequest, report *argonv1.ApplyResponse) error {
-	now, err := query(ctx, c.Machines.GetMachine, &argonv1.GetMachineRequest{Name: s.Name})
-	if err != nil {
-		return err
-	}
-	// Set only the labels that the document lists. Labels that a cloned machine inherited from its
-	// source must stay marked as inherited.
-	req := &argonv1.SetMachineRequest{
-		Name: s.Name, Spec: as.GetSpec(), UpdateMask: s.mask(), Labels: labelsOf(s.Request),
-		RemoveLabels: s.removeLabels, DeletionProtection: s.protection(), Revision: s.revision,
-	}
-	// Ports are handled below.
-	req.UpdateMask.Paths = slices.DeleteFunc(req.GetUpdateMask().GetPaths(),
-		func(path string) bool { return path == "ports" })
-	replacePorts(req, now.GetMachine().GetMachine().GetSpec().GetPorts(), as.GetSpec().GetPorts())
-	res, err := mutate(ctx, c, c.Machines.SetMachine, req)
+	res, err := mutate(ctx, c, c.Machines.SetMachine, s.machineUpdate())
 	if err != nil {
 		return err
 	}
 	report.PendingRestart = res.GetPendingRestart()
-	if !slices.ContainsFunc(s.changes, func(c Change) bool { return c.Mask == "stopped" }) {
+	if !s.startsOrStops() {
 		return nil
 	}
 	if as.GetStopped() {

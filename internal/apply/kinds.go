@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
@@ -26,8 +27,6 @@ type kind struct {
 	// changeable lists the fields that can be changed after creation. Each entry also covers the
 	// field's subfields.
 	changeable []string
-	// needsStop lists the changeable fields that cannot be changed while the resource is running.
-	needsStop []string
 	// createOnly lists the fields that are used only at creation.
 	createOnly []string
 	// defaulted lists the fields for which a zero value asks the cluster to choose.
@@ -124,18 +123,8 @@ var kinds = []kind{
 		record:  catalog.KindMachine,
 		request: &argonv1.CreateMachineRequest{},
 		changeable: []string{
-			"spec.networks.aliases", "spec.networks.allowed_ips", "spec.networks.allowed_macs",
-			"spec.networks.no_anti_spoofing", "spec.networks.trunk_vlans",
-			"disk_bytes", "volumes.size_bytes", "replicas", "volumes.replicas",
-			"deletion_protection", "stopped", "labels", "spec.cpus", "spec.memory_bytes", "spec.limits",
-			"spec.on_failure", "spec.checkpoint_interval", "spec.checkpoints_kept",
-			"spec.stop_timeout", "spec.ports", "spec.rebalance", "spec.priority", "spec.anti_affinity", "spec.affinity",
-			"spec.container", "spec.shares",
-			"spec.model.hypervisor", "spec.model.xen_mode", "spec.direct_boot",
-			"spec.start_order", "spec.start_delay", "spec.server_labels", "spec.template", "spec.cpuset",
-			"spec.huge_page_bytes", "spec.device_pools",
+			"spec", "disk_bytes", "volumes.size_bytes", "replicas", "volumes.replicas", "deletion_protection", "stopped", "labels",
 		},
-		needsStop: []string{"spec.model", "spec.direct_boot", "spec.template", "spec.cpuset", "spec.huge_page_bytes", "spec.device_pools"},
 		createOnly: []string{
 			"image", "storage", "cd", "floppy", "on", "spec.cloud_init", "spec.container.image_id",
 			"volumes.local", "volumes.file_system", "volumes.storage",
@@ -189,10 +178,11 @@ func kindNamed(name string) *kind {
 
 // canChange reports whether the field at a path can be changed after creation.
 func (k kind) canChange(path string) bool {
-	r, ok := k.request.(schema.Object)
-	if !ok {
-		return under(path, k.changeable)
-	}
+	return (schema.KindOf(k.request) != "" || under(path, k.changeable)) && !k.declares(path, schema.IsImmutable)
+}
+
+// declares reports whether the schema gives an option to the field at a path, or to a message that contains the field.
+func (k kind) declares(path string, option func(protoreflect.FieldDescriptor) bool) bool {
 	contains := func(f schema.Field) bool { return under(path, []string{f.Path}) }
-	return !slices.ContainsFunc(schema.Fields(r, schema.IsImmutable), contains)
+	return slices.ContainsFunc(schema.Fields(k.request, option), contains)
 }

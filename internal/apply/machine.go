@@ -12,11 +12,12 @@ import (
 
 // alignMachine prepares an existing machine for a field-by-field comparison with its document. The
 // "have" argument describes the existing machine and is modified in place. The "want" argument is
-// the request from the document. alignMachine returns the volume resizes that the document
-// requires.
-func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes []*argonv1.ResizeVolumeRequest) {
+// the request from the document. alignMachine returns the values of the Step fields of the same names.
+func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (
+	implicitDisks []string, resizes []*argonv1.ResizeVolumeRequest,
+) {
 	if have.GetSpec().GetModel() == nil && want.GetSpec().GetModel() != nil {
-		have.Spec.Model = &argonv1.Model{} // Only some of its fields can change, so each is compared separately.
+		have.Spec.Model = &argonv1.Model{} // The plan then names each field that changes.
 	}
 	want.Stopped = want.GetStopped() || want.GetSpec().GetTemplate()
 	// A size in a machine's document is a minimum, because `argon volume resize` may have grown the
@@ -33,23 +34,32 @@ func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (resizes 
 		return p.auxiliary[name] && !slices.Contains(named, name)
 	})
 	have.Replicas = want.GetReplicas() // irrelevant unless a disk was created with the machine
-	if len(disks) > 0 && !slices.Contains(named, disks[0]) && (want.GetImage() != "" || want.GetDiskBytes() > 0) {
-		have.Replicas = p.replicasOf(disks[0], want.GetReplicas())
-		have.DiskBytes, disks = sizeOf(disks[0], want.GetDiskBytes()), disks[1:] // the disk that was created with the machine
+	have.Spec.VolumeIds = nil
+	for i, disk := range disks {
+		switch mounted := i > 0 && i <= len(have.GetVolumes()); {
+		case slices.Contains(named, disk):
+			have.Spec.VolumeIds = append(have.Spec.VolumeIds, disk)
+		case i == 0 && (want.GetImage() != "" || want.GetDiskBytes() > 0 || p.ownerOf(disk) == have.GetName()):
+			have.Replicas, have.DiskBytes = p.replicasOf(disk, want.GetReplicas()), sizeOf(disk, want.GetDiskBytes())
+			implicitDisks = append(implicitDisks, disk)
+		case mounted:
+			implicitDisks = append(implicitDisks, disk)
+		default:
+			have.Spec.VolumeIds = append(have.Spec.VolumeIds, disk)
+		}
 	}
-	have.Spec.VolumeIds = disks
 	for _, v := range have.GetVolumes() {
 		if i := slices.IndexFunc(want.GetVolumes(), func(w *argonv1.AppVolume) bool { return w.GetName() == v.GetName() }); i >= 0 {
 			v.SizeBytes = sizeOf(v.GetName(), want.GetVolumes()[i].GetSizeBytes())
 			v.Replicas = p.replicasOf(v.GetName(), want.GetVolumes()[i].GetReplicas())
 		}
 	}
-	// The order of published ports has no meaning, and SetMachine does not preserve it.
+	// The order of published ports has no meaning.
 	position := func(port *argonv1.PublishedPort) int {
 		return slices.IndexFunc(want.GetSpec().GetPorts(), func(w *argonv1.PublishedPort) bool { return proto.Equal(w, port) })
 	}
 	slices.SortStableFunc(have.GetSpec().GetPorts(), func(a, b *argonv1.PublishedPort) int { return position(a) - position(b) })
-	return resizes
+	return implicitDisks, resizes
 }
 
 // replicasOf returns a volume's current replica count, for comparison with the count that the
@@ -85,20 +95,17 @@ func applyMachineReplicas(ctx context.Context, c Service, s Step, want *argonv1.
 	return nil
 }
 
-// replacePorts makes req replace a machine's published ports. The request is one transaction, so the
-// ports that stay keep their connections.
-func replacePorts(req *argonv1.SetMachineRequest, have, want []*argonv1.PublishedPort) {
-	if slices.EqualFunc(have, want, func(a, b *argonv1.PublishedPort) bool { return proto.Equal(a, b) }) {
-		return
+// machineUpdate returns the request that changes a machine's spec and meta.
+func (s Step) machineUpdate() *argonv1.SetMachineRequest {
+	spec := proto.CloneOf(s.desired.(*argonv1.CreateMachineRequest).GetSpec())
+	spec.VolumeIds = slices.Concat(s.implicitDisks, spec.GetVolumeIds())
+	return &argonv1.SetMachineRequest{
+		Name: s.Name, Spec: spec, UpdateMask: s.mask(), DeletionProtection: s.protection(), Revision: s.revision,
+		// The labels that a clone has inherited must stay marked as such, unless the document lists them.
+		Labels: labelsOf(s.Request), RemoveLabels: s.removeLabels,
 	}
-	for _, p := range have {
-		list := &req.Unpublish
-		if p.GetUdp() {
-			list = &req.UnpublishUdp
-		}
-		if !slices.Contains(*list, p.GetClusterPort()) { // A port may be published on several addresses.
-			*list = append(*list, p.GetClusterPort())
-		}
-	}
-	req.Publish = want
+}
+
+func (s Step) startsOrStops() bool {
+	return slices.ContainsFunc(s.changes, func(c Change) bool { return c.Mask == "stopped" })
 }

@@ -30,6 +30,8 @@ type Step struct {
 	// desired is the create request that describes the resource's desired state.
 	desired  proto.Message
 	revision int64
+	// implicitDisks names the first disks of a machine, which its document describes outside spec.volumeIds.
+	implicitDisks []string
 	// resizes holds the requests that grow a machine's volumes.
 	resizes []*argonv1.ResizeVolumeRequest
 	// needsPull is set if an app's image must first be pulled from its registry.
@@ -98,7 +100,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 		s := Step{Document: d, desired: have, revision: p.meta[d.Object].GetRevision()}
 		switch have := have.(type) {
 		case *argonv1.CreateMachineRequest:
-			s.resizes = p.alignMachine(have, d.Request.(*argonv1.CreateMachineRequest))
+			s.implicitDisks, s.resizes = p.alignMachine(have, d.Request.(*argonv1.CreateMachineRequest))
 		case *argonv1.CreateVolumeRequest:
 			p.alignVolume(have, d.Request.(*argonv1.CreateVolumeRequest))
 		case *argonv1.CreateAppRequest:
@@ -110,7 +112,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			case under(c.Path, kindNamed(d.Kind).createOnly):
 			case !kindNamed(d.Kind).canChange(c.Path), c.Path == "spec.singleton" && c.To == "true":
 				found.add(fmt.Errorf("%s: %s exists, and apply cannot change its %s from %s to %s", d.Where, d, c.Field, c.From, c.To))
-			case under(c.Path, kindNamed(d.Kind).needsStop) && p.running[d.Object]:
+			case kindNamed(d.Kind).declares(c.Path, schema.NeedsStop) && p.running[d.Object]:
 				found.add(fmt.Errorf("%s: %s is running: stop it before you change its %s", d.Where, d, c.Field))
 			default:
 				changes = append(changes, c)

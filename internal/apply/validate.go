@@ -50,6 +50,14 @@ func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, step
 				st = c.assumeImage(st, request.GetSpec().GetTemplate().GetContainer())
 			}
 			st, err = c.dryRunApp(ctx, st, s, request)
+		case *argonv1.CreateMachineRequest:
+			if len(s.changes) == 0 || slices.ContainsFunc(steps[:i], Step.changesStorage) {
+				return nil
+			}
+			st, err = c.dryRunMachine(ctx, st, s)
+			if s.startsOrStops() {
+				return err
+			}
 		case schema.Object:
 			if !resource.RightsOf(ctx, st).Permits(schema.Kind(schema.KindOf(request)).GetWrite(), st.Project()) {
 				return nil // The step will be denied, and its other errors would reveal what exists.
@@ -105,6 +113,20 @@ func (c Service) dryRunApp(ctx context.Context, st *catalog.State, s Step, reque
 		}
 		err := c.Apps.PlanUpdate(st, app, &argonv1.SetAppRequest{Name: s.Name, Spec: request.GetSpec()})
 		txn.Put(app)
+		return err
+	})
+}
+
+func (s Step) changesStorage() bool { return s.Kind == catalog.KindVolume || s.Kind == kindShare }
+
+func (c Service) dryRunMachine(ctx context.Context, st *catalog.State, s Step) (*catalog.State, error) {
+	return c.Env.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
+		m := proto.CloneOf(catalog.Named(&st.Machines, s.Name))
+		if m == nil {
+			return resource.NotFound(catalog.KindMachine, s.Name)
+		}
+		_, err := machines.PlanUpdate(c.Env, st, txn, m, s.machineUpdate())
+		txn.Put(m)
 		return err
 	})
 }

@@ -46,7 +46,7 @@ func TestMixedVersionCluster(t *testing.T) {
 // The commits from which upgrades must work.
 const (
 	// rollingUpgradeFrom can share a cluster with this version.
-	rollingUpgradeFrom = "03b08ec5"
+	rollingUpgradeFrom = "f72ba104"
 	// carryOverFrom wrote the oldest catalogs and backups that this version reads.
 	carryOverFrom = "7ab58a18"
 )

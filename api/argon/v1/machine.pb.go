@@ -5325,48 +5325,48 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"TaskResult\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xea\v\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xf8\f\n" +
 	"\vMachineSpec\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12\x1d\n" +
 	"\n" +
 	"volume_ids\x18\x03 \x03(\tR\tvolumeIds\x126\n" +
 	"\bnetworks\x18\x04 \x03(\v2\x1a.argon.v1.NetworkInterfaceR\bnetworks\x12-\n" +
-	"\x05ports\x18\x05 \x03(\v2\x17.argon.v1.PublishedPortR\x05ports\x12:\n" +
-	"\facceleration\x18\x06 \x01(\x0e2\x16.argon.v1.AccelerationR\facceleration\x12.\n" +
-	"\bfirmware\x18\a \x01(\x0e2\x12.argon.v1.FirmwareR\bfirmware\x12(\n" +
-	"\x06limits\x18\b \x01(\v2\x10.argon.v1.LimitsR\x06limits\x122\n" +
+	"\x05ports\x18\x05 \x03(\v2\x17.argon.v1.PublishedPortR\x05ports\x12D\n" +
+	"\facceleration\x18\x06 \x01(\x0e2\x16.argon.v1.AccelerationB\b\xc0\xb5\x18\x01ȵ\x18\x01R\facceleration\x128\n" +
+	"\bfirmware\x18\a \x01(\x0e2\x12.argon.v1.FirmwareB\b\xc0\xb5\x18\x01ȵ\x18\x01R\bfirmware\x12(\n" +
+	"\x06limits\x18\b \x01(\v2\x10.argon.v1.LimitsR\x06limits\x128\n" +
 	"\n" +
-	"cloud_init\x18\t \x01(\v2\x13.argon.v1.CloudInitR\tcloudInit\x127\n" +
+	"cloud_init\x18\t \x01(\v2\x13.argon.v1.CloudInitB\x04ȵ\x18\x01R\tcloudInit\x127\n" +
 	"\n" +
 	"on_failure\x18\n" +
-	" \x01(\x0e2\x18.argon.v1.FailoverPolicyR\tonFailure\x12J\n" +
-	"\x13checkpoint_interval\x18\v \x01(\v2\x19.google.protobuf.DurationR\x12checkpointInterval\x12)\n" +
-	"\x10checkpoints_kept\x18\f \x01(\rR\x0fcheckpointsKept\x12<\n" +
+	" \x01(\x0e2\x18.argon.v1.FailoverPolicyR\tonFailure\x12P\n" +
+	"\x13checkpoint_interval\x18\v \x01(\v2\x19.google.protobuf.DurationB\x04ȵ\x18\x01R\x12checkpointInterval\x12/\n" +
+	"\x10checkpoints_kept\x18\f \x01(\rB\x04ȵ\x18\x01R\x0fcheckpointsKept\x12<\n" +
 	"\fstop_timeout\x18\r \x01(\v2\x19.google.protobuf.DurationR\vstopTimeout\x121\n" +
 	"\tcontainer\x18\x0e \x01(\v2\x13.argon.v1.ContainerR\tcontainer\x127\n" +
 	"\trebalance\x18\x0f \x01(\x0e2\x19.argon.v1.RebalancePolicyR\trebalance\x12.\n" +
 	"\bpriority\x18\x10 \x01(\x0e2\x12.argon.v1.PriorityR\bpriority\x12#\n" +
 	"\ranti_affinity\x18\x11 \x01(\tR\fantiAffinity\x12\x1a\n" +
-	"\baffinity\x18\x12 \x01(\tR\baffinity\x12%\n" +
-	"\x05model\x18\x13 \x01(\v2\x0f.argon.v1.ModelR\x05model\x12\x19\n" +
-	"\bmax_cpus\x18\x14 \x01(\rR\amaxCpus\x12(\n" +
-	"\x10max_memory_bytes\x18\x15 \x01(\x04R\x0emaxMemoryBytes\x12\x19\n" +
-	"\bboot_url\x18\x16 \x01(\tR\abootUrl\x12,\n" +
-	"\x06shares\x18\x17 \x03(\v2\x14.argon.v1.ShareMountR\x06shares\x125\n" +
-	"\vdirect_boot\x18\x18 \x01(\v2\x14.argon.v1.DirectBootR\n" +
-	"directBoot\x12\x1f\n" +
-	"\vstart_order\x18\x19 \x01(\rR\n" +
-	"startOrder\x12:\n" +
-	"\vstart_delay\x18\x1a \x01(\v2\x19.google.protobuf.DurationR\n" +
-	"startDelay\x12L\n" +
-	"\rserver_labels\x18\x1b \x03(\v2'.argon.v1.MachineSpec.ServerLabelsEntryR\fserverLabels\x12\x1a\n" +
-	"\btemplate\x18\x1c \x01(\bR\btemplate\x12\x16\n" +
-	"\x06cpuset\x18\x1d \x01(\tR\x06cpuset\x12&\n" +
-	"\x0fhuge_page_bytes\x18\x1e \x01(\x04R\rhugePageBytes\x124\n" +
-	"\fdevice_pools\x18\x1f \x03(\tB\x11\x9a\xb5\x18\r\n" +
-	"\vdevice-poolR\vdevicePools\x12\x1f\n" +
-	"\vsystem_uuid\x18  \x01(\tR\n" +
+	"\baffinity\x18\x12 \x01(\tR\baffinity\x12/\n" +
+	"\x05model\x18\x13 \x01(\v2\x0f.argon.v1.ModelB\b\xc0\xb5\x18\x01ȵ\x18\x01R\x05model\x12\x1f\n" +
+	"\bmax_cpus\x18\x14 \x01(\rB\x04ȵ\x18\x01R\amaxCpus\x12.\n" +
+	"\x10max_memory_bytes\x18\x15 \x01(\x04B\x04ȵ\x18\x01R\x0emaxMemoryBytes\x12\x1f\n" +
+	"\bboot_url\x18\x16 \x01(\tB\x04ȵ\x18\x01R\abootUrl\x12,\n" +
+	"\x06shares\x18\x17 \x03(\v2\x14.argon.v1.ShareMountR\x06shares\x12?\n" +
+	"\vdirect_boot\x18\x18 \x01(\v2\x14.argon.v1.DirectBootB\b\xc0\xb5\x18\x01ȵ\x18\x01R\n" +
+	"directBoot\x12%\n" +
+	"\vstart_order\x18\x19 \x01(\rB\x04ȵ\x18\x01R\n" +
+	"startOrder\x12@\n" +
+	"\vstart_delay\x18\x1a \x01(\v2\x19.google.protobuf.DurationB\x04ȵ\x18\x01R\n" +
+	"startDelay\x12R\n" +
+	"\rserver_labels\x18\x1b \x03(\v2'.argon.v1.MachineSpec.ServerLabelsEntryB\x04ȵ\x18\x01R\fserverLabels\x12$\n" +
+	"\btemplate\x18\x1c \x01(\bB\b\xc0\xb5\x18\x01ȵ\x18\x01R\btemplate\x12 \n" +
+	"\x06cpuset\x18\x1d \x01(\tB\b\xc0\xb5\x18\x01ȵ\x18\x01R\x06cpuset\x120\n" +
+	"\x0fhuge_page_bytes\x18\x1e \x01(\x04B\b\xc0\xb5\x18\x01ȵ\x18\x01R\rhugePageBytes\x12<\n" +
+	"\fdevice_pools\x18\x1f \x03(\tB\x19\x9a\xb5\x18\r\n" +
+	"\vdevice-pool\xc0\xb5\x18\x01ȵ\x18\x01R\vdevicePools\x12)\n" +
+	"\vsystem_uuid\x18  \x01(\tB\b\xc0\xb5\x18\x01ȵ\x18\x01R\n" +
 	"systemUuid\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -5393,7 +5393,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"ShareGrant\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x1b\n" +
-	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\x9d\x06\n" +
+	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\xa3\x06\n" +
 	"\x05Model\x12\x18\n" +
 	"\aprofile\x18\x01 \x01(\tR\aprofile\x12+\n" +
 	"\achipset\x18\x02 \x01(\x0e2\x11.argon.v1.ChipsetR\achipset\x12,\n" +
@@ -5408,8 +5408,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	" \x01(\x0e2\r.argon.v1.TpmR\x03tpm\x125\n" +
 	"\vsecure_boot\x18\v \x01(\x0e2\x14.argon.v1.SecureBootR\n" +
 	"secureBoot\x121\n" +
-	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\x12:\n" +
-	"\farchitecture\x18\r \x01(\x0e2\x16.argon.v1.ArchitectureR\farchitecture\x124\n" +
+	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\x12@\n" +
+	"\farchitecture\x18\r \x01(\x0e2\x16.argon.v1.ArchitectureB\x04\xa8\xb5\x18\x01R\farchitecture\x124\n" +
 	"\n" +
 	"hypervisor\x18\x0e \x01(\x0e2\x14.argon.v1.HypervisorR\n" +
 	"hypervisor\x12,\n" +

@@ -1596,9 +1596,8 @@ type SetMachineRequest struct {
 	// The new values of the fields that update_mask names, such as "cpus" or "limits.disk_iops". Other
 	// fields are unchanged.
 	Spec *MachineSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The fields of spec to update. The mask cannot name disks, ports or cloud-init data. To change
-	// disks or ports, use the dedicated fields of this request. To change cloud-init data, call
-	// SetCloudInit.
+	// The fields of spec to update. volume_ids takes the names of all disks in their order, and keeps the
+	// media that it does not list. To change cloud-init data, call SetCloudInit.
 	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,3,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	// The new name. The machine's volumes keep their names.
 	NewName string `protobuf:"bytes,4,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`

@@ -265,6 +265,22 @@ var file_argon_v1_rules_proto_extTypes = []protoimpl.ExtensionInfo{
 		Tag:           "bytes,50007,opt,name=secret_for",
 		Filename:      "argon/v1/rules.proto",
 	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*bool)(nil),
+		Field:         50008,
+		Name:          "argon.v1.needs_stop",
+		Tag:           "varint,50008,opt,name=needs_stop",
+		Filename:      "argon/v1/rules.proto",
+	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*bool)(nil),
+		Field:         50009,
+		Name:          "argon.v1.vm_only",
+		Tag:           "varint,50009,opt,name=vm_only",
+		Filename:      "argon/v1/rules.proto",
+	},
 }
 
 // Extension fields to descriptorpb.MessageOptions.
@@ -299,6 +315,14 @@ var (
 	//
 	// optional string secret_for = 50007;
 	E_SecretFor = &file_argon_v1_rules_proto_extTypes[5]
+	// Declares that a field in a spec can be changed only while the workload is stopped.
+	//
+	// optional bool needs_stop = 50008;
+	E_NeedsStop = &file_argon_v1_rules_proto_extTypes[6]
+	// Declares that a field of MachineSpec applies only to virtual machines, and not to the instances of an app.
+	//
+	// optional bool vm_only = 50009;
+	E_VmOnly = &file_argon_v1_rules_proto_extTypes[7]
 )
 
 var File_argon_v1_rules_proto protoreflect.FileDescriptor
@@ -326,7 +350,10 @@ const file_argon_v1_rules_proto_rawDesc = "" +
 	"\vcreate_only\x12\x1d.google.protobuf.FieldOptions\x18ֆ\x03 \x01(\bR\n" +
 	"createOnly:>\n" +
 	"\n" +
-	"secret_for\x12\x1d.google.protobuf.FieldOptions\x18׆\x03 \x01(\tR\tsecretForB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"secret_for\x12\x1d.google.protobuf.FieldOptions\x18׆\x03 \x01(\tR\tsecretFor:>\n" +
+	"\n" +
+	"needs_stop\x12\x1d.google.protobuf.FieldOptions\x18؆\x03 \x01(\bR\tneedsStop:8\n" +
+	"\avm_only\x12\x1d.google.protobuf.FieldOptions\x18ن\x03 \x01(\bR\x06vmOnlyB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_rules_proto_rawDescOnce sync.Once
@@ -360,12 +387,14 @@ var file_argon_v1_rules_proto_depIdxs = []int32{
 	5,  // 6: argon.v1.immutable:extendee -> google.protobuf.FieldOptions
 	5,  // 7: argon.v1.create_only:extendee -> google.protobuf.FieldOptions
 	5,  // 8: argon.v1.secret_for:extendee -> google.protobuf.FieldOptions
-	1,  // 9: argon.v1.kind:type_name -> argon.v1.Kind
-	2,  // 10: argon.v1.refers_to:type_name -> argon.v1.Reference
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	9,  // [9:11] is the sub-list for extension type_name
-	3,  // [3:9] is the sub-list for extension extendee
+	5,  // 9: argon.v1.needs_stop:extendee -> google.protobuf.FieldOptions
+	5,  // 10: argon.v1.vm_only:extendee -> google.protobuf.FieldOptions
+	1,  // 11: argon.v1.kind:type_name -> argon.v1.Kind
+	2,  // 12: argon.v1.refers_to:type_name -> argon.v1.Reference
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	11, // [11:13] is the sub-list for extension type_name
+	3,  // [3:11] is the sub-list for extension extendee
 	0,  // [0:3] is the sub-list for field type_name
 }
 
@@ -382,7 +411,7 @@ func file_argon_v1_rules_proto_init() {
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_rules_proto_rawDesc), len(file_argon_v1_rules_proto_rawDesc)),
 			NumEnums:      1,
 			NumMessages:   2,
-			NumExtensions: 6,
+			NumExtensions: 8,
 			NumServices:   0,
 		},
 		GoTypes:           file_argon_v1_rules_proto_goTypes,

@@ -9,7 +9,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
-	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
 
 // CheckpointForBackup takes a checkpoint that is removed when the backup job ends.
@@ -26,13 +25,13 @@ func (s Service) CheckpointForBackup(ctx context.Context, machine, jobID string)
 // is the stopped machine that m replaces, or nil. The state must already have m's volumes.
 func PlanRestore(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
 	name, s := m.GetMeta().GetName(), m.GetSpec()
-	if err := cmp.Or(checkSpec(name, s), CheckPortsFree(st, name, s.GetPorts()),
-		networks.CheckMACsFree(st, name, s.GetNetworks())); err != nil {
+	if err := checkSpec(name, s); err != nil {
 		return err
 	}
-	s.Networks = workload.Interfaces(m.GetMeta().GetId(), s.GetNetworks(), nil)
-	err := cmp.Or(networks.JoinNetworks(st, m), networks.CheckPortsRoutable(st, m),
-		CheckShares(st, resource.Object{Kind: "machine", Name: name}, s, nil), checkPlatform(m, false),
+	if err := planNICs(st, txn, m); err != nil {
+		return err
+	}
+	err := cmp.Or(CheckShares(st, resource.Object{Kind: "machine", Name: name}, s, nil), checkPlatform(m, false),
 		checkBoot(st, m), networks.CheckFloatingIPsRoutable(st, m), claimBootImages(st, txn, m))
 	if err == nil && s.GetContainer() != nil {
 		err = setMachineApp(st, txn, m, m)

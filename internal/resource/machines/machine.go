@@ -78,34 +78,16 @@ func planMachine(
 	if err := checkNameFree(st, name); err != nil {
 		return nil, nil, err
 	}
-	if err := CheckPortsFree(st, name, req.GetSpec().GetPorts()); err != nil {
-		return nil, nil, err
-	}
-	if err := networks.CheckMACsFree(st, name, req.GetSpec().GetNetworks()); err != nil {
-		return nil, nil, err
-	}
-	m = &argonv1.Machine{
-		Meta: &argonv1.Meta{
-			Id: catalog.NewID(), Project: st.Project(), Name: name, DeletionProtection: req.GetDeletionProtection(),
-		}, Kind: record.KindVM,
-		Spec:       proto.CloneOf(req.GetSpec()),
-		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
-		Assignment: &argonv1.Assignment{},
-		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(env.Now())},
-	}
+	m = newMachine(env, st, name, req.GetSpec(), req.GetStopped())
+	m.Meta.DeletionProtection = req.GetDeletionProtection()
 	if err := resource.SetLabels("machine", m.GetMeta(), req.GetLabels(), nil); err != nil {
 		return nil, nil, err
 	}
 	if m.Spec.CloudInit, err = nextCloudInit(nil, req.GetSpec().GetCloudInit()); err != nil {
 		return nil, nil, err
 	}
-	m.Spec.VolumeIds = nil
-	m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), req.GetSpec().GetNetworks(), nil)
-	if err := cmp.Or(networks.JoinNetworks(st, m), networks.CheckPortsRoutable(st, m)); err != nil {
+	if err := planNICs(st, txn, m); err != nil {
 		return nil, nil, err
-	}
-	if req.GetStopped() {
-		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
 	}
 	for _, volume := range req.GetSpec().GetVolumeIds() {
 		id, err := claimVolume(st, txn, m, volume, owns)
@@ -153,11 +135,35 @@ func planMachine(
 			return nil, nil, err
 		}
 	}
-	if len(req.GetSpec().GetPorts()) > 0 {
-		txn.Serialize(st.Revision) // Published ports must be unique.
-	}
 	txn.Create(m)
 	return m, disk, nil
+}
+
+// newMachine returns the record of a machine with a copy of a spec, but without volumes.
+func newMachine(env *resource.Env, st *catalog.State, name string, spec *argonv1.MachineSpec, stopped bool) *argonv1.Machine {
+	desired, state := argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_PENDING
+	if stopped {
+		desired, state = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
+	}
+	m := &argonv1.Machine{
+		Meta: st.NewMeta(name), Kind: record.KindVM, Spec: proto.CloneOf(spec), Assignment: &argonv1.Assignment{},
+		Run:    &argonv1.MachineRun{Desired: desired, GenerationId: catalog.NewGeneration()},
+		Status: &argonv1.MachineStatus{State: state, Since: timestamppb.New(env.Now())},
+	}
+	m.Spec.VolumeIds = nil
+	return m
+}
+
+// planNICs completes the NICs of a new or restored machine, and claims its ports.
+func planNICs(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
+	if err := networks.CheckMACsFree(st, m.GetMeta().GetName(), m.GetSpec().GetNetworks()); err != nil {
+		return err
+	}
+	m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), m.GetSpec().GetNetworks(), nil)
+	if err := networks.JoinNetworks(st, m); err != nil {
+		return err
+	}
+	return claimPorts(st, txn, nil, m)
 }
 
 // defaultFailoverPolicy returns the failover policy of a new machine whose request specifies none.

@@ -1,8 +1,6 @@
 package machines
 
 import (
-	"google.golang.org/protobuf/reflect/protoreflect"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -44,13 +42,8 @@ func RejectMachineSettings(_ *catalog.State, app *argonv1.App) error {
 		return resource.Invalidf("%s: volumeIds and mounts cannot be set: list volumes in spec.volumes", is)
 	}
 	m := spec.ProtoReflect()
-	for _, name := range []protoreflect.Name{
-		"acceleration", "firmware", "cloud_init", "checkpoint_interval", "checkpoints_kept", "model", "max_cpus",
-		"max_memory_bytes", "boot_url",
-		"start_order", "start_delay", "server_labels", "template", "cpuset", "huge_page_bytes", "device_pools",
-		"system_uuid", "direct_boot",
-	} {
-		f := m.Descriptor().Fields().ByName(name)
+	for _, field := range schema.Fields(&argonv1.Machine{}, schema.IsVMOnly) {
+		f := field.FieldDescriptor
 		if m.Has(f) && (f.Message() == nil || f.IsMap() || len(schema.PopulatedPaths(m.Get(f).Message(), "")) > 0) {
 			return resource.Invalidf("%s: %s applies only to virtual machines", is, f.JSONName())
 		}

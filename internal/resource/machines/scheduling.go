@@ -2,7 +2,6 @@ package machines
 
 import (
 	"maps"
-	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -36,25 +35,16 @@ func checkScheduling(name string, s *argonv1.MachineSpec) error {
 // Placement relies on the spec describing the dedicated resources that the guest holds.
 func checkSchedulingChange(l *placement.Ledgers, st *catalog.State, old, m *argonv1.Machine) error {
 	was, is, name := old.GetSpec(), m.GetSpec(), m.GetMeta().GetName()
-	var change string
 	switch {
 	case !record.Active(m) && !record.KeepsMemory(m):
-		return nil
-	case is.GetTemplate():
-		change = "become a template"
-	case was.GetCpuset() != is.GetCpuset() || was.GetHugePageBytes() != is.GetHugePageBytes() ||
-		!slices.Equal(was.GetDevicePools(), is.GetDevicePools()):
-		change = "change its CPU set, huge pages or host devices"
 	case is.GetHugePageBytes() != 0 && was.GetMemoryBytes() != is.GetMemoryBytes():
-		change = "change the size of memory in huge pages"
+		return resource.Errorf(resource.ReasonRunning, "%s must be stopped to change the size of memory in huge pages",
+			resource.Object{Kind: "machine", Name: name}).Suggest(resource.Remedy(resource.ActionStop, "machine", name))
 	case record.ToRun(m) && !maps.Equal(was.GetServerLabels(), is.GetServerLabels()) &&
 		workload.CheckServerLabels(m, st.Servers.Get(m.GetAssignment().GetServerId())) != nil:
 		return checkPlaceable(l.Of(st), m)
-	default:
-		return nil
 	}
-	return resource.Errorf(resource.ReasonRunning, "%s must be stopped to %s",
-		resource.Object{Kind: "machine", Name: name}, change).Suggest(resource.Remedy(resource.ActionStop, "machine", name))
+	return nil
 }
 
 // rejectTemplate returns an error if a machine is a template.

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
@@ -17,7 +18,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
-	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // SetMachine returns once the change is recorded. The machine's agent then applies the settings
@@ -25,7 +25,7 @@ import (
 func (s Service) SetMachine(ctx context.Context, req *argonv1.SetMachineRequest) (*argonv1.SetMachineResponse, error) {
 	var later []string
 	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) (err error) {
-		later, err = planUpdate(s.Env, st, txn, m, req)
+		later, err = PlanUpdate(s.Env, st, txn, m, req)
 		return err
 	})
 	if err != nil {
@@ -34,13 +34,17 @@ func (s Service) SetMachine(ctx context.Context, req *argonv1.SetMachineRequest)
 	return &argonv1.SetMachineResponse{Machine: view, PendingRestart: later}, nil
 }
 
-// planUpdate applies the requested changes to m and returns those that take effect only at the next
+// PlanUpdate applies the requested changes to m and returns those that take effect only at the next
 // start.
-func planUpdate(
+func PlanUpdate(
 	env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest,
 ) (later []string, err error) {
 	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
-	if err := setSpec(name, m.GetSpec(), req.GetSpec(), req.GetUpdateMask()); err != nil {
+	req = proto.CloneOf(req) // The steps modify it, and a conflict repeats them.
+	if err := setSpec(m.GetSpec(), req); err != nil {
+		return nil, err
+	}
+	if err := editPorts(m, req); err != nil {
 		return nil, err
 	}
 	if err := checkSpec(name, m.GetSpec()); err != nil {
@@ -58,10 +62,10 @@ func planUpdate(
 			"%s: cannot change vCPUs or memory before it resumes from saved memory: resume it first",
 			resource.Object{Kind: "machine", Name: name})
 	}
-	if err := setPorts(st, txn, m, req); err != nil {
+	if err := setDevices(env, st, txn, m, req); err != nil {
 		return nil, err
 	}
-	if err := setDevices(env, st, txn, m, req); err != nil {
+	if err := claimPorts(st, txn, old, m); err != nil {
 		return nil, err
 	}
 	if err := cmp.Or(planPlatformChange(st, txn, old, m),
@@ -141,8 +145,8 @@ func checkResize(st *catalog.State, old, m *argonv1.Machine) error {
 	return nil
 }
 
-// setPorts publishes and unpublishes ports.
-func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
+// editPorts publishes and unpublishes ports.
+func editPorts(m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	name := m.GetMeta().GetName()
 	closed := map[bool][]uint32{false: req.GetUnpublish(), true: req.GetUnpublishUdp()}
 	for _, udp := range []bool{false, true} {
@@ -158,36 +162,37 @@ func setPorts(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argo
 			m.Spec.Ports = kept
 		}
 	}
-	if len(req.GetPublish()) == 0 {
+	m.Spec.Ports = append(m.Spec.Ports, req.GetPublish()...)
+	return nil
+}
+
+// claimPorts checks the ports that m publishes and old does not. old may be nil. The NICs must be complete.
+func claimPorts(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
+	added := slices.DeleteFunc(slices.Clone(m.GetSpec().GetPorts()), func(p *argonv1.PublishedPort) bool {
+		return slices.ContainsFunc(old.GetSpec().GetPorts(), func(had *argonv1.PublishedPort) bool { return proto.Equal(p, had) })
+	})
+	if len(added) == 0 {
 		return nil
 	}
-	ports := append(slices.Clone(m.GetSpec().GetPorts()), req.GetPublish()...)
-	if err := CheckPorts(name, ports); err != nil {
-		return err
-	}
-	if err := CheckPortsFree(st, name, req.GetPublish()); err != nil {
-		return err
-	}
-	m.Spec.Ports = ports
-	if err := networks.CheckPortsRoutable(st, m); err != nil {
-		return err
-	}
-	txn.Serialize(st.Revision) // Published ports must be unique.
-	return nil
+	txn.Serialize(st.Revision) // Ports can overlap without being equal, so no claim protects them.
+	return cmp.Or(CheckPortsFree(st, m.GetMeta().GetName(), added), networks.CheckPortsRoutable(st, m))
 }
 
 // setDevices changes disks, NICs and firmware. On a running machine, all devices except the boot
 // device are hot-plugged or hot-unplugged.
 func setDevices(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
 	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
-	stopped := req.GetBoot() != "" || updatesField(req, "firmware") || updatesField(req, "acceleration") ||
-		updatesFieldTree(req, "model") || updatesFieldTree(req, "direct_boot") || updatesField(req, "system_uuid")
+	order, err := expandDiskList(st, old, req)
+	if err != nil {
+		return err
+	}
+	needsStop := changeThatNeedsStop(old, m, req)
 	drives := req.GetInsertCd()+req.GetInsertFloppy() != "" || req.GetEjectCd() || req.GetEjectFloppy()
 	nics, err := applyNetworkRequest(st, m, old, req)
 	if err != nil {
 		return err
 	}
-	if !changesDisks(req) && !nics && !stopped && !drives {
+	if !changesDisks(req) && !nics && needsStop == "" && !drives {
 		return nil
 	}
 	if err := resource.CheckFenced(st, old, "change the devices of machine "+name); err != nil {
@@ -203,10 +208,10 @@ func setDevices(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argon
 		return resource.Errorf(resource.ReasonSuspended,
 			"%s is suspended or resuming from saved memory, so its devices cannot change: resume it first",
 			resource.Object{Kind: "machine", Name: name})
-	case record.Active(m) && stopped:
+	case record.Active(m) && needsStop != "":
 		return resource.Errorf(resource.ReasonRunning,
-			"%s is running or starting: boot device, firmware, acceleration and hardware can only be changed while it is stopped",
-			resource.Object{Kind: "machine", Name: name}).
+			"%s is running or starting: %s can only be changed while it is stopped",
+			resource.Object{Kind: "machine", Name: name}, needsStop).
 			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
 	case runs && !record.ToRun(m):
 		return resource.Errorf(resource.ReasonBusy, "%s is stopping: wait until it has stopped",
@@ -222,7 +227,7 @@ func setDevices(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argon
 	case runs: // record the active hardware now, in case the agent has not recorded it yet
 		m.Assignment.ActiveHardware = record.EffectiveHardware(old)
 	}
-	if updatesField(req, "firmware") || updatesFieldTree(req, "model") {
+	if needsStop != "" {
 		if err := addStateVolumes(env, st, txn, m, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0])); err != nil {
 			return err
 		}
@@ -234,144 +239,22 @@ func setDevices(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argon
 	if err := setDisks(env, st, txn, m, req); err != nil {
 		return err
 	}
+	orderDisks(m, order)
 	if !nics {
 		return nil
 	}
 	return setNetworks(st, m, old)
 }
 
-// setDisks detaches disks, attaches disks and selects the boot disk, in that order.
-func setDisks(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
-	name := m.GetMeta().GetName()
-	if runs := m.GetAssignment().GetServerId() != ""; runs && changesDisks(req) && !hardware.SupportsHotplug(m.GetSpec().GetModel()) {
-		return resource.Errorf(resource.ReasonRunning, "%s is running, and its hardware does not support disk hot-plug",
-			resource.Object{Kind: "machine", Name: name}).
-			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
-	}
-	for _, volume := range req.GetDetach() {
-		v, ok := resource.ByName(&st.Volumes, volume)
-		i := slices.Index(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
-		switch runs := m.GetAssignment().GetServerId() != ""; {
-		case !ok || i < 0:
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s is not attached",
-				resource.Object{Kind: "machine", Name: name}, volume).
-				Suggest(resource.Remedy(resource.ActionShow, "machine", name))
-		case slices.Contains(hardware.Stores(m.GetSpec()), v.GetMedium()):
-			return resource.Errorf(resource.ReasonUnsuitable,
-				"%s: volume %s holds the machine's %s state and cannot be detached",
-				resource.Object{Kind: "machine", Name: name}, volume, record.FormatEnum(v.GetMedium()))
-		case runs && i == 0:
-			return resource.Errorf(resource.ReasonRunning,
-				"%s is running from boot volume %s, so that volume cannot be detached",
-				resource.Object{Kind: "machine", Name: name}, volume).
-				Suggest(resource.Remedy(resource.ActionStop, "machine", name))
-		case runs && slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()):
-			continue
-		case runs:
-			m.Run.Detaching = append(m.GetRun().GetDetaching(), v.GetMeta().GetId())
-		default:
-			m.Spec.VolumeIds = slices.Delete(m.GetSpec().GetVolumeIds(), i, i+1)
-		}
-		if v.GetOwnerMachineId() == m.GetMeta().GetId() { // the volume is no longer removed with the machine
-			v = proto.CloneOf(v)
-			v.OwnerMachineId, v.Trust = "", argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
-			txn.Put(v)
+// changeThatNeedsStop names a change that a running machine cannot follow, or returns "".
+func changeThatNeedsStop(old, m *argonv1.Machine, req *argonv1.SetMachineRequest) string {
+	for _, f := range schema.Fields(m, schema.NeedsStop) {
+		if !f.Equal(old, m) {
+			return f.Path
 		}
 	}
-	for _, volume := range req.GetAttach() {
-		v, ok := resource.ByName(&st.Volumes, volume)
-		if !ok {
-			return resource.NotFound("volume", volume)
-		}
-		if i := slices.Index(m.GetRun().GetDetaching(), v.GetMeta().GetId()); i >= 0 && !slices.Contains(req.GetDetach(), volume) {
-			m.Run.Detaching = slices.Delete(m.GetRun().GetDetaching(), i, i+1)
-			continue
-		}
-		if slices.Contains(req.GetDetach(), volume) || slices.Contains(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId()) {
-			return resource.Invalidf("machine %s: volume %s is specified twice or is already attached", name, volume)
-		}
-		if err := volumes.CheckFree(st, v, "attach to machine "+name); err != nil {
-			return err
-		}
-		if err := volumes.CheckImportComplete(v); err != nil {
-			return err
-		}
-		if home, at := driver.Home(v), m.GetAssignment().GetServerId(); home != "" && at != "" && home != at {
-			return resource.Errorf(resource.ReasonUnsuitable,
-				"%s runs on server %s, and volume %s is local to server %s: migrate the machine there first",
-				resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, at), volume, resource.ServerName(st, home))
-		}
-		if err := checkCephClient(st, m, v); err != nil {
-			return err
-		}
-		v = proto.CloneOf(v)
-		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
-		txn.Put(v) // conflicts with a concurrent claim or removal
-		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
+	if req.GetBoot() != "" {
+		return "the boot disk and the order of disks"
 	}
-	if err := createDisks(env, st, txn, m, req.GetCreateDisks()); err != nil {
-		return err
-	}
-	if volume := req.GetBoot(); volume != "" {
-		v, _ := resource.ByName(&st.Volumes, volume)
-		i := slices.Index(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
-		if i < 0 {
-			return resource.Errorf(resource.ReasonUnsuitable,
-				"%s: volume %s is not attached: attach it with --attach %s",
-				resource.Object{Kind: "machine", Name: name}, volume, volume)
-		}
-		m.Spec.VolumeIds = slices.Insert(slices.Delete(m.GetSpec().GetVolumeIds(), i, i+1), 0, v.GetMeta().GetId())
-	}
-	// A CD or floppy volume that this transaction creates is not in the catalog yet, so skip it.
-	known := slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool { return !st.Volumes.Has(id) })
-	n, places := len(onlyDisks(st, known))+len(req.GetCreateDisks()), hardware.MaxDisks(m.GetSpec().GetModel())
-	switch {
-	case n == 0:
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: cannot detach the last disk", resource.Object{Kind: "machine", Name: name})
-	case n > places:
-		return resource.Invalidf("machine %s: too many disks: %d (limit %d)", name, n, places)
-	}
-	return nil
-}
-
-// changesDisks reports whether req adds or removes disks.
-func changesDisks(req *argonv1.SetMachineRequest) bool {
-	return len(req.GetAttach())+len(req.GetDetach())+len(req.GetCreateDisks()) > 0
-}
-
-// createDisks adds new, empty volumes to txn and attaches them to m. The machine does not own these
-// volumes, so they are kept when it is removed.
-func createDisks(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, disks []*argonv1.NewDisk) error {
-	if limit := hardware.MaxDisks(m.GetSpec().GetModel()); len(disks) > limit {
-		return resource.Invalidf("machine %s: too many new disks: %d (limit %d)", m.GetMeta().GetName(), len(disks), limit)
-	}
-	for i, d := range disks {
-		if err := resource.CheckName("volume", d.GetName()); err != nil {
-			return err
-		}
-		if slices.ContainsFunc(disks[:i], func(other *argonv1.NewDisk) bool { return other.GetName() == d.GetName() }) {
-			return resource.Invalidf("machine %s: duplicate new disk %s", m.GetMeta().GetName(), d.GetName())
-		}
-		v, err := volumes.PlanCreate(env, st, txn, volumes.CreateOptions{
-			Name: d.GetName(), Size: d.GetSizeBytes(), Storage: d.GetStorage(), Untrusted: true,
-		})
-		if err != nil {
-			return err
-		}
-		if err := checkCephClient(st, m, v); err != nil {
-			return err
-		}
-		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
-	}
-	return nil
-}
-
-// checkCephClient returns an error if the server of a running machine lacks the Ceph client for a new disk.
-func checkCephClient(st *catalog.State, m *argonv1.Machine, v *argonv1.Volume) error {
-	if at := m.GetAssignment().GetServerId(); at != "" {
-		if err := driver.CheckClient(st, v, at); err != nil {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: %w", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, err)
-		}
-	}
-	return nil
+	return ""
 }

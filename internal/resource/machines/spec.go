@@ -12,7 +12,6 @@ import (
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
-	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
@@ -52,12 +51,7 @@ func CompleteSpec(s *argonv1.MachineSpec) {
 	}
 	s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_BIOS)
 	s.CheckpointsKept = cmp.Or(s.GetCheckpointsKept(), 6)
-	if proto.Equal(s.GetModel(), &argonv1.Model{}) {
-		s.Model = nil
-	}
-	if proto.Equal(s.GetDirectBoot(), &argonv1.DirectBoot{}) {
-		s.DirectBoot = nil
-	}
+	omitEmpty(s)
 	if s.GetStopTimeout().AsDuration() == 0 {
 		s.StopTimeout = durationpb.New(time.Minute)
 	}
@@ -154,45 +148,39 @@ func checkHardware(s *argonv1.MachineSpec) error {
 	return hardware.Check(s.GetModel())
 }
 
-// unmaskableFields lists the spec fields that cannot be changed through an update mask. Each value
-// names the request fields or the method to use instead, and appears in the error message.
-var unmaskableFields = map[string]string{
-	"volume_ids": "attach, detach and boot", "ports": "publish and unpublish", "cloud_init": "SetCloudInit",
+// setSpec copies the fields that a request updates to s. The disks are left to setDisks.
+func setSpec(s *argonv1.MachineSpec, req *argonv1.SetMachineRequest) error {
+	for _, path := range updatedPaths(req) {
+		switch field, _, _ := strings.Cut(path, "."); {
+		case path == "volume_ids":
+		case field == "cloud_init":
+			return resource.Invalidf("machine %s: cloud_init cannot be set with an update mask: use SetCloudInit", req.GetName())
+		default:
+			if err := schema.SetField(s.ProtoReflect(), req.GetSpec().ProtoReflect(), path); err != nil {
+				return resource.Invalidf("machine %s: %w", req.GetName(), err)
+			}
+		}
+	}
+	omitEmpty(s)
+	return nil
 }
 
-// setSpec updates s with the fields of the new spec that mask selects. A nil mask selects all
-// populated fields of the new spec.
-func setSpec(name string, s, to *argonv1.MachineSpec, mask *fieldmaskpb.FieldMask) error {
-	paths := mask.GetPaths()
-	if mask == nil {
-		paths = schema.PopulatedPaths(to.ProtoReflect(), "")
+// omitEmpty unsets the messages in a spec that mean the same as no message.
+func omitEmpty(s *argonv1.MachineSpec) {
+	if proto.Size(s.GetModel()) == 0 {
+		s.Model = nil
 	}
-	for _, path := range paths {
-		field, _, _ := strings.Cut(path, ".")
-		if how := unmaskableFields[field]; how != "" {
-			return resource.Invalidf("machine %s: %s cannot be set with an update mask: use %s", name, field, how)
-		}
-		if err := schema.SetField(s.ProtoReflect(), to.ProtoReflect(), path); err != nil {
-			return resource.Invalidf("machine %s: %w", name, err)
-		}
-	}
-	if proto.Equal(s.GetLimits(), &argonv1.Limits{}) {
+	if proto.Size(s.GetLimits()) == 0 {
 		s.Limits = nil
 	}
-	if proto.Equal(s.GetDirectBoot(), &argonv1.DirectBoot{}) {
+	if proto.Size(s.GetDirectBoot()) == 0 {
 		s.DirectBoot = nil
 	}
-	return nil
 }
 
 // updatesField reports whether req updates the given spec field.
 func updatesField(req *argonv1.SetMachineRequest, field string) bool {
 	return slices.Contains(updatedPaths(req), field)
-}
-
-// updatesFieldTree reports whether req updates the given spec field or any of its subfields.
-func updatesFieldTree(req *argonv1.SetMachineRequest, field string) bool {
-	return slices.ContainsFunc(updatedPaths(req), func(path string) bool { return path == field || strings.HasPrefix(path, field+".") })
 }
 
 // updatedPaths returns the paths of the spec fields that req updates.

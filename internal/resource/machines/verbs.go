@@ -4,9 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -151,22 +148,14 @@ func planCopy(
 	if err := checkNameFree(st, name); err != nil {
 		return nil, err
 	}
-	m := &argonv1.Machine{
-		Meta: st.NewMeta(name), Kind: record.KindVM, MachineVersion: source.GetMachineVersion(),
-		Spec:       proto.CloneOf(source.GetSpec()),
-		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, GenerationId: catalog.NewGeneration()},
-		Assignment: &argonv1.Assignment{},
-		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(env.Now())},
-	}
+	m := newMachine(env, st, name, source.GetSpec(), req.GetStopped())
+	m.MachineVersion = source.GetMachineVersion()
 	resource.InheritLabels(m.GetMeta(), source.GetMeta())
-	m.Spec.VolumeIds, m.Spec.Ports, m.Spec.Template, m.Spec.SystemUuid = nil, nil, false, ""
+	m.Spec.Ports, m.Spec.Template, m.Spec.SystemUuid = nil, false, ""
 	GuardSecrets(st, m.GetSpec(), txn)
 	GuardShares(st, m.GetSpec(), txn)
-	if req.GetStopped() {
-		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
-	}
-	m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), networks.CloneInterfaces(source.GetSpec().GetNetworks()), nil)
-	if err := networks.JoinNetworks(st, m); err != nil {
+	m.Spec.Networks = networks.CloneInterfaces(source.GetSpec().GetNetworks())
+	if err := planNICs(st, txn, m); err != nil {
 		return nil, err
 	}
 	for i, id := range record.DesiredDisks(source) {
