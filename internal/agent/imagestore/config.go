@@ -76,7 +76,10 @@ func qualifiedTags(given []string) (tags []string) {
 func parseConfig(raw []byte) (*argonv1.ImageConfig, error) {
 	var typed struct{ Config dockerConfig }
 	var untyped struct{ Config map[string]json.RawMessage }
-	if err := cmp.Or(json.Unmarshal(raw, &typed), json.Unmarshal(raw, &untyped)); err != nil {
+	if err := json.Unmarshal(raw, &typed); err != nil {
+		return nil, fmt.Errorf("parse image configuration: %w", err)
+	}
+	if err := json.Unmarshal(raw, &untyped); err != nil {
 		return nil, fmt.Errorf("parse image configuration: %w", err)
 	}
 	c := typed.Config

@@ -117,7 +117,10 @@ func convertConfined(ctx context.Context, in io.Reader) ([]byte, error) {
 	}
 	req := &argonv1.ConvertComposeRequest{}
 	input, err := io.ReadAll(in)
-	if err := cmp.Or(err, proto.Unmarshal(input, req)); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	if err := proto.Unmarshal(input, req); err != nil {
 		return nil, err
 	}
 	options, err := unpack(req)

@@ -368,7 +368,13 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 	if given("reload-signal") {
 		c.ReloadSignal = p.reloadSignal
 	}
-	if err := cmp.Or(p.options.read(given, c), p.addLists(s), p.lifecycle.read(given, s)); err != nil {
+	if err := p.options.read(given, c); err != nil {
+		return command.Usagef(cmd, "%v", err)
+	}
+	if err := p.addLists(s); err != nil {
+		return command.Usagef(cmd, "%v", err)
+	}
+	if err := p.lifecycle.read(given, s); err != nil {
 		return command.Usagef(cmd, "%v", err)
 	}
 	return nil

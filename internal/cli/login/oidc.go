@@ -1,7 +1,6 @@
 package login
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,8 +49,10 @@ users have no rights until you map a group with "argon group set --oidc-group".`
 			return err
 		}
 		req := &argonv1.SetIdentityProviderRequest{Provider: change}
-		if err := cmp.Or(readFileFlag(cmd, "client-secret-file", &req.ClientSecret),
-			readFileFlag(cmd, "ca-file", &change.CaPem)); err != nil {
+		if err := readFileFlag(cmd, "client-secret-file", &req.ClientSecret); err != nil {
+			return err
+		}
+		if err := readFileFlag(cmd, "ca-file", &change.CaPem); err != nil {
 			return err
 		}
 		old.GetProvider().ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {

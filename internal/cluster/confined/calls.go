@@ -161,7 +161,10 @@ func (c call) reportUsage(ctx context.Context, req *confinedv1.ReportUsageReques
 	if u.GetServerId() != c.caller {
 		return nil, denied("report the usage of server %.64q", u.GetServerId())
 	}
-	if err := cmp.Or(checkReport(u, maxUsage), c.spend(ctx, req, minWrite)); err != nil {
+	if err := c.spend(ctx, req, minWrite); err != nil {
+		return nil, err
+	}
+	if err := checkReport(u, maxUsage); err != nil {
 		return nil, err
 	}
 	return &confinedv1.ReportUsageResponse{}, c.Store.PutUsage(ctx, u)

@@ -64,7 +64,10 @@ func PlanCreate(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateAppReque
 	} else if s != nil && s.GetInstances() == 0 && !s.GetEverywhere() {
 		s.Instances = 1
 	}
-	if err := cmp.Or(resource.SetLabels(record.AppNoun(app), app.GetMeta(), req.GetLabels(), nil), planApp(st, app)); err != nil {
+	if err := resource.SetLabels(record.AppNoun(app), app.GetMeta(), req.GetLabels(), nil); err != nil {
+		return err
+	}
+	if err := planApp(st, app); err != nil {
 		return err
 	}
 	if err := checkJobCanRun(st, app); err != nil {

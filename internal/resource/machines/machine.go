@@ -102,7 +102,10 @@ func planMachine(
 	if err := planShares(st, txn, nil, m); err != nil {
 		return nil, nil, err
 	}
-	if err := cmp.Or(checkPlatform(m, req.GetFloppy() != ""), checkImages(st, m, req.GetImage()), claimBootImages(st, txn, m)); err != nil {
+	if err := cmp.Or(checkPlatform(m, req.GetFloppy() != ""), checkImages(st, m, req.GetImage())); err != nil {
+		return nil, nil, err
+	}
+	if err := claimBootImages(st, txn, m); err != nil {
 		return nil, nil, err
 	}
 	if req.GetImage() != "" || len(m.GetSpec().GetVolumeIds()) == 0 { // without an image, create an empty disk for installation from a CD
@@ -118,8 +121,13 @@ func planMachine(
 	if err := addStateVolumes(env, st, txn, m, cmp.Or(disk, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0]))); err != nil {
 		return nil, nil, err
 	}
-	if err := cmp.Or(setDrive(env, st, txn, m, cd, req.GetCd(), false),
-		setDrive(env, st, txn, m, floppy, req.GetFloppy(), false), checkBoot(st, m)); err != nil {
+	if err := setDrive(env, st, txn, m, cd, req.GetCd(), false); err != nil {
+		return nil, nil, err
+	}
+	if err := setDrive(env, st, txn, m, floppy, req.GetFloppy(), false); err != nil {
+		return nil, nil, err
+	}
+	if err := checkBoot(st, m); err != nil {
 		return nil, nil, err
 	}
 	installs := disk != nil && req.GetImage() == "" && req.GetCd() != ""

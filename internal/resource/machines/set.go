@@ -232,8 +232,10 @@ func setDevices(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argon
 			return err
 		}
 	}
-	if err := cmp.Or(setDrive(env, st, txn, m, cd, req.GetInsertCd(), req.GetEjectCd()),
-		setDrive(env, st, txn, m, floppy, req.GetInsertFloppy(), req.GetEjectFloppy())); err != nil {
+	if err := setDrive(env, st, txn, m, cd, req.GetInsertCd(), req.GetEjectCd()); err != nil {
+		return err
+	}
+	if err := setDrive(env, st, txn, m, floppy, req.GetInsertFloppy(), req.GetEjectFloppy()); err != nil {
 		return err
 	}
 	if err := setDisks(env, st, txn, m, req); err != nil {

@@ -88,8 +88,13 @@ func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 		return err
 	}
 	// Validate again, because a generated MAC address may duplicate that of another interface.
-	return cmp.Or(networks.CheckNetworks(m.GetMeta().GetName(), m.GetSpec().GetNetworks()),
-		networks.JoinNetworks(st, m), networks.CheckPortsRoutable(st, m), networks.CheckFloatingIPsRoutable(st, m))
+	if err := networks.CheckNetworks(m.GetMeta().GetName(), m.GetSpec().GetNetworks()); err != nil {
+		return err
+	}
+	if err := networks.JoinNetworks(st, m); err != nil {
+		return err
+	}
+	return cmp.Or(networks.CheckPortsRoutable(st, m), networks.CheckFloatingIPsRoutable(st, m))
 }
 
 // hotplugNetworks gives each changed interface a MAC address that differs from those of the guest's

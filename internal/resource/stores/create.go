@@ -45,7 +45,10 @@ func (s Service) CreateStore(ctx context.Context, req *argonv1.CreateStoreReques
 	store.Ceph.KeySecret = cmp.Or(store.GetCeph().GetKeySecret(), "store-"+strings.ToLower(store.GetMeta().GetId()))
 	st, err = s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		txn.Create(proto.CloneOf(store)).Serialize(st.Revision)
-		return cmp.Or(checkConflicts(st, req), checkPoolUnused(st, store), s.putKey(ctx, st, txn, store.GetCeph().GetKeySecret(), key))
+		if err := cmp.Or(checkConflicts(st, req), checkPoolUnused(st, store)); err != nil {
+			return err
+		}
+		return s.putKey(ctx, st, txn, store.GetCeph().GetKeySecret(), key)
 	})
 	if err != nil {
 		return nil, err

@@ -84,8 +84,10 @@ func (s Service) reconnect(ctx context.Context, old *argonv1.Store, req *argonv1
 			return changedError(req.GetName())
 		}
 		next.Ceph = c
-		return cmp.Or(resource.CheckRevision(catalog.KindStore, next.GetMeta(), req),
-			s.putKey(ctx, st, txn, c.GetKeySecret(), req.GetKey()))
+		if err := resource.CheckRevision(catalog.KindStore, next.GetMeta(), req); err != nil {
+			return err
+		}
+		return s.putKey(ctx, st, txn, c.GetKeySecret(), req.GetKey())
 	})
 	if err != nil {
 		return nil, err

@@ -28,8 +28,10 @@ func (s Service) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (
 		if err := CheckImportComplete(v); err != nil { // A failed import must be able to remove its volume.
 			return err
 		}
-		if err := cmp.Or(rename(st, v, req.GetNewName()),
-			resource.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels())); err != nil {
+		if err := rename(st, v, req.GetNewName()); err != nil {
+			return err
+		}
+		if err := resource.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
 			return err
 		}
 		resource.SetProtection(v.GetMeta(), req.DeletionProtection)

@@ -108,7 +108,10 @@ func planMove(st *catalog.State, v *argonv1.Volume, req *argonv1.SetVolumeReques
 		return s.GetBackupTargetId() != "" && len(lineage.Clones(st, v.GetMeta().GetId(), s.GetId())) == 0
 	})
 	_, recordName := driver.Engine(target)
-	if err := cmp.Or(checkMovable(st, v, req.GetStorage()), claimStore(st, nil, name, recordName, req.GetReplicas(), nil)); err != nil {
+	if err := checkMovable(st, v, req.GetStorage()); err != nil {
+		return err
+	}
+	if err := claimStore(st, nil, name, recordName, req.GetReplicas(), nil); err != nil {
 		return err
 	}
 	v.Move = &argonv1.VolumeMove{Store: target}

@@ -37,7 +37,10 @@ func (s Service) CreateVolume(ctx context.Context, req *argonv1.CreateVolumeRequ
 			"volume %s: only a cluster admin may trust a volume, because servers then mount its file system", req.GetName())
 	}
 	meta := &argonv1.Meta{Name: req.GetName()}
-	if err := cmp.Or(resource.CheckName("volume", req.GetName()), resource.SetLabels("volume", meta, req.GetLabels(), nil)); err != nil {
+	if err := resource.CheckName("volume", req.GetName()); err != nil {
+		return nil, err
+	}
+	if err := resource.SetLabels("volume", meta, req.GetLabels(), nil); err != nil {
 		return nil, err
 	}
 	var v *argonv1.Volume
