@@ -1,6 +1,6 @@
 # make demo   show a machine failing over after its server is killed
 # make test   run unit tests, the simulation and the main end-to-end tests
-# make lint   check formatting, and run vet and staticcheck
+# make lint   check formatting, and run the linters
 # make help   list all targets
 
 SHELL   := /bin/bash
@@ -14,7 +14,7 @@ LDFLAGS := -s -w -X main.version=$(VERSION)
 # the debug information.
 export GOFLAGS := -trimpath -gcflags=all=-dwarf=false $(GOFLAGS)
 GO      := CGO_ENABLED=0 go
-TOOL    := $(GO) tool -modfile=tools/go.mod
+LINT    := $(GO) tool -modfile=tools/lint/go.mod golangci-lint
 BUF     := $(GO) tool -modfile=tools/buf/go.mod buf
 GUEST   := build/tiny.img
 PROGRAM := build/program
@@ -247,15 +247,12 @@ bench-scale: ## Benchmark resource use and failure recovery with 50, 500 and 5,0
 	go test -run '^$$' -bench 'Cluster$$' -benchtime 1x -largest $(SERVERS) -steps stall -v -timeout 60m ./bench
 
 .PHONY: lint
-lint: ## Check formatting, and run vet and staticcheck
-	@unformatted=$$($(TOOL) gofumpt -l $$(git ls-files '*.go' ':!*.pb.go' ':!*.connect.go')); \
-		if [[ -n $$unformatted ]]; then echo "lint: not formatted, run make format:" $$unformatted >&2; exit 1; fi
-	$(GO) vet ./...
-	$(TOOL) staticcheck ./...
+lint: ## Check formatting, and run the linters in .golangci.yml
+	$(LINT) run
 
 .PHONY: format
 format: ## Format the Go code
-	$(TOOL) gofumpt -w $$(git ls-files '*.go' ':!*.pb.go' ':!*.connect.go')
+	$(LINT) fmt
 
 # Writes the files in REFERENCE_FILES below the directory given as the next argument.
 REFERENCE = $(BUF) build -o - | $(GO) run ./internal/cli/docgen reference /dev/stdin

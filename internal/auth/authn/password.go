@@ -3,7 +3,6 @@ package authn
 import (
 	"context"
 	"fmt"
-	"sync"
 	"unicode/utf8"
 
 	"github.com/alexedwards/argon2id"
@@ -24,11 +23,11 @@ func CheckPassword(password string) error {
 	return nil
 }
 
-// Hasher hashes passwords with argon2id (RFC 9106). The zero value is ready, and safe for concurrent use.
-type Hasher struct {
-	init  sync.Once
-	slots chan struct{}
-}
+// Hasher hashes passwords with argon2id (RFC 9106). It is safe for concurrent use.
+type Hasher struct{ slots chan struct{} }
+
+// NewHasher returns a Hasher.
+func NewHasher() *Hasher { return &Hasher{make(chan struct{}, concurrentHashes)} }
 
 // Hash returns the hash of a password in PHC string format, with the parameters that OWASP
 // recommends.
@@ -55,7 +54,6 @@ func (h *Hasher) Verify(ctx context.Context, hash, password string) (bool, error
 }
 
 func (h *Hasher) acquire(ctx context.Context) error {
-	h.init.Do(func() { h.slots = make(chan struct{}, concurrentHashes) })
 	select {
 	case h.slots <- struct{}{}:
 		return nil

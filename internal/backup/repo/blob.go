@@ -105,7 +105,8 @@ func (b *Blob) Map(ctx context.Context, off, length int64) (Bitmap, error) {
 		return nil, err
 	}
 	bits := NewBitmap(length)
-	for at, end := off, off; at < off+length; at = end {
+	var end int64
+	for at := off; at < off+length; at = end {
 		if end = min(off+length, at-at%pageSpan+pageSpan); b.root.at(int(at / pageSpan)).isZero() {
 			continue
 		}
