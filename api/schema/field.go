@@ -147,10 +147,3 @@ func (f Field) Inherit(r, from Object) {
 		f.in(r).Set(f.FieldDescriptor, f.in(proto.CloneOf(from)).Get(f.FieldDescriptor))
 	}
 }
-
-// MarkPresent sets an optional scalar field to its zero value if it is unset.
-func (f Field) MarkPresent(r Object) {
-	if m := f.in(r); m.IsValid() && f.HasOptionalKeyword() {
-		m.Set(f.FieldDescriptor, m.Get(f.FieldDescriptor))
-	}
-}

@@ -73,7 +73,7 @@ func allFields(m protoreflect.Message) map[string]any {
 }
 
 // Encode returns the document for a create request, starting with a separator. Unlike an export,
-// the document of a secret includes its value.
+// the document of a secret includes its value, if the request has one.
 func Encode(request proto.Message, d Directives) ([]byte, error) {
 	i := slices.IndexFunc(kinds, func(k kind) bool { return proto.MessageName(k.request) == proto.MessageName(request) })
 	if i < 0 {
@@ -87,7 +87,7 @@ func Encode(request proto.Message, d Directives) ([]byte, error) {
 		fields = append(fields, yaml.MapItem{Key: keyExternal, Value: true})
 	}
 	text, err := yaml.Marshal(fields)
-	if s, ok := request.(*argonv1.Secret); ok && !d.External {
+	if s, _ := request.(*argonv1.Secret); s.GetSpec().GetValue() != nil {
 		text = fmt.Appendf(text, "value: !!binary %q\n", base64.StdEncoding.EncodeToString(s.GetSpec().GetValue()))
 	}
 	return append([]byte("---\n"), text...), err

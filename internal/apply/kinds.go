@@ -75,9 +75,9 @@ var referencedKinds = []kind{
 // kinds is in dependency order: a resource refers only to resources of earlier kinds.
 var kinds = []kind{
 	standardKind(catalog.KindNetwork),
-	standardKind(catalog.KindProject),
+	standardKind(catalog.KindProject).withoutRemoval(), // It may own resources that the plan cannot see.
 	standardKind(catalog.KindGroup),
-	standardKind(catalog.KindUser),
+	standardKind(catalog.KindUser).withoutRemoval(), // No document can restore the credentials.
 	standardKind(catalog.KindDevicePool),
 	{
 		record:     catalog.KindSecret,
@@ -130,7 +130,7 @@ var kinds = []kind{
 			"volumes.local", "volumes.file_system", "volumes.storage",
 		},
 		defaulted: []string{
-			"disk_bytes", "volumes.size_bytes", "spec.cpus", "spec.memory_bytes", "spec.volume_ids", "spec.networks", "spec.networks.mac",
+			"disk_bytes", "volumes.size_bytes", "spec.cpus", "spec.memory_bytes", "spec.networks", "spec.networks.mac",
 			"spec.model.architecture", "spec.firmware", "spec.on_failure", "spec.checkpoints_kept", "spec.stop_timeout",
 			"spec.container.secrets.path",
 		},

@@ -29,17 +29,25 @@ func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (
 		}
 		return min(desired, v.GetSizeBytes())
 	}
-	named := want.GetSpec().GetVolumeIds()
-	disks := slices.DeleteFunc(have.GetSpec().GetVolumeIds(), func(name string) bool {
-		return p.auxiliary[name] && !slices.Contains(named, name)
-	})
+	isMedium := func(name string) bool {
+		return p.auxiliary[name] && slices.Contains(have.GetSpec().GetVolumeIds(), name)
+	}
+	named := slices.DeleteFunc(want.GetSpec().GetVolumeIds(), isMedium)
+	if want.GetSpec() != nil {
+		want.Spec.VolumeIds = named
+	}
+	disks := slices.DeleteFunc(slices.Clone(have.GetSpec().GetVolumeIds()), isMedium)
 	have.Replicas = want.GetReplicas() // irrelevant unless a disk was created with the machine
+	own := slices.IndexFunc(disks, func(disk string) bool { return p.ownerOf(disk) == have.GetName() })
+	if want.GetImage() != "" || want.GetDiskBytes() > 0 {
+		own = max(own, 0)
+	}
 	have.Spec.VolumeIds = nil
 	for i, disk := range disks {
 		switch mounted := i > 0 && i <= len(have.GetVolumes()); {
 		case slices.Contains(named, disk):
 			have.Spec.VolumeIds = append(have.Spec.VolumeIds, disk)
-		case i == 0 && (want.GetImage() != "" || want.GetDiskBytes() > 0 || p.ownerOf(disk) == have.GetName()):
+		case i == own:
 			have.Replicas, have.DiskBytes = p.replicasOf(disk, want.GetReplicas()), sizeOf(disk, want.GetDiskBytes())
 			implicitDisks = append(implicitDisks, disk)
 		case mounted:

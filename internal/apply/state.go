@@ -177,6 +177,7 @@ func (p *State) readMachines(ctx context.Context, c Service) error {
 				SubPath: at.GetSubPath(),
 			})
 		}
+		m.Spec.VolumeIds = record.DesiredDisks(m)
 		p.add(catalog.KindMachine, m.GetMeta(), &argonv1.CreateMachineRequest{
 			Volumes: volumes, Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels(), Spec: m.GetSpec(),
 			Stopped:            m.GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING,

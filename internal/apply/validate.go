@@ -35,11 +35,16 @@ func (p *State) checkDocument(d *Document) error {
 	return cmp.Or(p.checkComposeOwner(d), p.checkComposeStorage(d), p.checkRegistry(d))
 }
 
-// dryRun validates the steps against the state that the earlier steps would
-// leave. It ends without an error at the first step whose effect on later steps it cannot predict.
+// dryRun validates the steps against the state that the earlier steps would leave. After a step whose effect it cannot
+// predict, it validates only the kinds that depend on no workload and no storage.
 func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, steps []Step) (err error) {
+	exact := true
 	for i := 0; i < len(steps) && err == nil; i++ {
-		switch s := steps[i]; request := proto.Clone(s.desired).(type) {
+		s := steps[i]
+		if !exact && !kindNamed(s.Kind).clusterWide() && s.Kind != catalog.KindSecret {
+			continue
+		}
+		switch request := proto.Clone(s.desired).(type) {
 		case *argonv1.CreateVolumeRequest, *argonv1.CreateShareRequest, *argonv1.SetRegistryRequest:
 		case *argonv1.CreateAppRequest:
 			if err := machines.CheckMounts(s.Object, request.GetSpec().GetVolumes()); err != nil {
@@ -51,23 +56,21 @@ func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, step
 			}
 			st, err = c.dryRunApp(ctx, st, s, request)
 		case *argonv1.CreateMachineRequest:
-			if len(s.changes) == 0 || slices.ContainsFunc(steps[:i], Step.changesStorage) {
-				return nil
-			}
-			st, err = c.dryRunMachine(ctx, st, s)
-			if s.startsOrStops() {
-				return err
+			if exact = len(s.changes) > 0 && !slices.ContainsFunc(steps[:i], Step.changesStorage); exact {
+				st, err = c.dryRunMachine(ctx, st, s)
+				exact = !s.startsOrStops()
 			}
 		case schema.Object:
 			if !resource.RightsOf(ctx, st).Permits(schema.Kind(schema.KindOf(request)).GetWrite(), st.Project()) {
 				return nil // The step will be denied, and its other errors would reveal what exists.
 			}
-			if i > 0 && s.deferred() {
-				return nil // The controller has yet to create the instances of new apps.
+			if i > 0 && s.deferred() { // The controller has yet to create the instances of new apps.
+				exact = false
+				continue
 			}
 			st, err = c.Resources.Preview(ctx, st, s.mutation())
 		default:
-			return nil
+			exact = false
 		}
 	}
 	return err

@@ -18,6 +18,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -89,6 +90,7 @@ func startAPIServer(t *testing.T) *apiServer {
 	images, err := image.NewStore(image.Options{Dir: filepath.Join(t.TempDir(), "images"), Log: log})
 	s.must(err)
 	s.parts = &resource.Env{
+		Hasher:   authn.NewHasher(),
 		ServerID: "s1", Store: store, View: view, Ledgers: placement.NewLedgers(view), Images: images, Now: time.Now, Log: log,
 		Lost: func() map[string]time.Time { return nil }, Peers: unreachablePeers{}, Secrets: keys,
 	}

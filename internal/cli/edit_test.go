@@ -69,3 +69,16 @@ func TestExplain(t *testing.T) {
 		}
 	}
 }
+
+func TestChangingTheMetaKeepsASecret(t *testing.T) {
+	a := newApplyTester(t)
+	t.Setenv("VISUAL", "echo 'labels: {a: b}' >>")
+	a.expect("", "secret set s --label a=b", 1, "value is empty")
+	a.expect("first", "secret set s --deletion-protection", 0, "")
+	a.expect("", "secret rm s", 1, "deletion protection")
+	a.expect("", "edit secret s", 0, "updated")
+	a.expect("", "secret set s --deletion-protection=false", 0, "unchanged")
+	a.expect("{kind: secret, name: s, labels: {a: b}, deletionProtection: false, value: first}", "diff -f -", 0, "")
+	a.expect("second", "secret set s --label a=c", 0, "")
+	a.expect("{kind: secret, name: s, labels: {a: c}, value: second}", "diff -f -", 0, "")
+}

@@ -31,6 +31,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/transport"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -422,7 +423,8 @@ func (s *server) resourceEnv(m *components) *resource.Env {
 	return &resource.Env{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Ledgers: placement.NewLedgers(m.view), Lost: m.observer.Lost,
 		Members: backend.Members{Admin: s.member.Admin()}, Images: m.images, Disks: m.disks,
-		Peers: rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, SpoofedPackets: m.networks.SpoofedPackets,
+		Hasher: authn.NewHasher(),
+		Peers:  rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, SpoofedPackets: m.networks.SpoofedPackets,
 		AddressInUse: vip.InUse, Secrets: m.secrets.Keys(),
 		Volumes:      backend.Volumes{Agent: m.agent, Mirror: m.mirror, RBD: m.rbd},
 		Consoles:     backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},

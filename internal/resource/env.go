@@ -68,7 +68,7 @@ type Env struct {
 	Guests    Guests
 	Instances Instances
 	Peers     peer.Forwarder
-	Hasher    authn.Hasher
+	Hasher    *authn.Hasher
 	// RunID identifies this run of the daemon. The server's lease carries the same ID.
 	RunID string
 	// HasKeys reports whether an app has stored any keys or queues in the cluster services.

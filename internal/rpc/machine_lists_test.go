@@ -35,9 +35,13 @@ func TestApplyChangesDisksAndNICs(t *testing.T) {
 	for _, step := range []struct{ spec, disks string }{
 		{"firmware: uefi", "m m-firmware"},
 		{"volumeIds: [a, b]", "m m-firmware a b"},
+		{"volumeIds: [a, m-firmware]", "m m-firmware a"},
+		{"volumeIds: []", "m m-firmware"},
+		{"volumeIds: [a]", "m m-firmware a"},
 		{"volumeIds: [b, a]", "m b a m-firmware"},
 		{"volumeIds: [a], networks: [{networkId: net}, {networkId: lan}]", "m a m-firmware"},
 		{"volumeIds: [b, m], networks: [{networkId: lan}]", "b m m-firmware"},
+		{"volumeIds: [b]", "b m m-firmware"},
 		{"volumeIds: [m, m-firmware]", "m m-firmware"},
 	} {
 		w.root.ok("Apply", "%s", document(step.spec))
@@ -50,6 +54,7 @@ func TestApplyChangesDisksAndNICs(t *testing.T) {
 	w.root.fails("last disk", "SetMachine", `{"name": "m", "updateMask": "volumeIds"}`)
 	w.root.fails("not both", "SetMachine", `{"name": "m", "spec": {"volumeIds": ["m"]}, "attach": ["a"]}`)
 
+	w.root.ok("SetMachine", `{"name": "m", "boot": "m-firmware"}`) // It stands for a CD.
 	w.root.ok("StartMachine", `{"name": "m"}`)
 	w.root.ok("SetMachine", `{"name": "m", "spec": {"firmware": "FIRMWARE_UEFI", "volumeIds": ["m", "a", "b"]}}`)
 	w.root.fails("order of disks can only be changed while it is stopped", "PlanApply", "%s", document("volumeIds: [b, a]"))

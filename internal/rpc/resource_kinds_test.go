@@ -68,3 +68,8 @@ func TestRepositoryIsCreatedOnlyByTheRealCall(t *testing.T) {
 	w.must(w.store.SetFull(t.Context(), true))
 	w.root.fails("keep its key", "CreateBackupTarget", target, dir, key, false)
 }
+
+func TestPlanChecksTargetAfterNewMachine(t *testing.T) {
+	documents := manifest("{kind: machine, name: m}\n---\n{kind: backup-target, name: t, spec: {url: /absent}}")
+	newTenants(t).root.fails("recoveryKeySecret is required", "PlanApply", "%s", documents)
+}

@@ -150,6 +150,8 @@ func TestInvalidSecretRefs(t *testing.T) {
 	wantError(t, err, connect.CodeInvalidArgument, "larger than 64 KiB")
 	_, err = createResource[*argonv1.Secret](w, "blank", &argonv1.SecretSpec{})
 	wantError(t, err, connect.CodeInvalidArgument, "value is required")
+	_, err = updateSpec[*argonv1.Secret](w, "key", 0, &argonv1.SecretSpec{}, "value")
+	wantError(t, err, connect.CodeInvalidArgument, "value is required")
 }
 
 // Only servers may fetch an encryption key. A crafted key ID cannot be used to read some other

@@ -150,7 +150,7 @@ func (k Commands[R]) Set(
 	cliflag.AddProtectionChange(cmd)
 	revision := cmd.Flags().Int64("revision", 0, "fail if a user has made a change since this revision (see show -o json)")
 	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		paths := changedPaths(cmd, fields)
+		paths := ChangedPaths(cmd, fields)
 		if len(paths) == 0 {
 			return command.Usagef(cmd, "nothing to change: specify at least one setting")
 		}
@@ -158,7 +158,7 @@ func (k Commands[R]) Set(
 		if err != nil {
 			return err
 		}
-		if err := changeMeta(cmd, labels, old.GetMeta()); err != nil {
+		if err := ChangeMeta(cmd, labels, old.GetMeta()); err != nil {
 			return err
 		}
 		if derive != nil {
@@ -184,7 +184,8 @@ func (k Commands[R]) Set(
 	return cmd
 }
 
-func changedPaths(cmd *cobra.Command, fields map[string]string) (paths []string) {
+// ChangedPaths returns the update mask for the given flags. fields is as for Commands.Set.
+func ChangedPaths(cmd *cobra.Command, fields map[string]string) (paths []string) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		switch {
 		case fields[f.Name] != "":
@@ -200,7 +201,8 @@ func changedPaths(cmd *cobra.Command, fields map[string]string) (paths []string)
 	return paths
 }
 
-func changeMeta(cmd *cobra.Command, labels cliflag.Labels, meta *argonv1.Meta) error {
+// ChangeMeta applies --label and --deletion-protection to meta.
+func ChangeMeta(cmd *cobra.Command, labels cliflag.Labels, meta *argonv1.Meta) error {
 	set, remove, err := labels.Read(cmd)
 	for _, key := range remove {
 		delete(meta.Labels, key)

@@ -2,14 +2,16 @@ package secret
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
 
-	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
@@ -60,7 +62,7 @@ func setCommand(sess *session.Session, await AwaitFunc) *cobra.Command {
 		Use: "set NAME", Short: "Create a secret or change its value",
 		Long: `Reads the secret's value from a file or from standard input. On a terminal, it
 prompts without echo. If the value is a single line, the trailing newline is
-removed.
+removed. A change of labels or of the deletion protection needs no value.
 
 The instances of apps that use the secret are replaced one at a time. If they do
 not become healthy, an app without volumes is rolled back to the previous
@@ -76,13 +78,27 @@ fails. Machines get the new value at their next start.`,
 	cmd.Flags().StringVar(&file, "file", "-", "read the value from `FILE`, or from standard input if it is -")
 	completion.Files(cmd, "file")
 	wait.Add(cmd)
+	var labels cliflag.Labels
+	labels.Add(cmd)
+	cliflag.AddProtectionChange(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		value, err := readSecret(ctx, sess, args[0], file)
-		if err != nil {
+		old, err := client.Get[*argonv1.Secret](ctx, c, args[0])
+		if _, err := watch.IsNotFound(err); err != nil {
 			return err
 		}
-		s := &argonv1.Secret{Meta: &argonv1.Meta{Name: args[0]}, Spec: &argonv1.SecretSpec{Value: value}}
-		s, updatedApps, err := store(ctx, sess, c, s)
+		s := &argonv1.Secret{Meta: cmp.Or(old.GetMeta(), &argonv1.Meta{Name: args[0]}), Spec: &argonv1.SecretSpec{}}
+		if err := crud.ChangeMeta(cmd, labels, s.GetMeta()); err != nil {
+			return err
+		}
+		paths := crud.ChangedPaths(cmd, nil)
+		if optional := old != nil && len(paths) > 0 && file == "-"; !optional || !output.IsTerminal(sess.In) {
+			if s.Spec.Value, err = readSecret(ctx, sess, args[0], file); err == nil {
+				paths = append(paths, "spec.value")
+			} else if !optional || !errors.Is(err, errEmpty) {
+				return err
+			}
+		}
+		s, updatedApps, err := store(ctx, sess, c, s, paths)
 		if err != nil {
 			return err
 		}
@@ -96,23 +112,21 @@ fails. Machines get the new value at their next start.`,
 
 // store creates or updates a secret, and prints the consequences.
 func store(
-	ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.Secret,
+	ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.Secret, paths []string,
 ) (_ *argonv1.Secret, updatedApps map[string]uint32, _ error) {
-	old, err := client.Get[*argonv1.Secret](ctx, c, s.GetMeta().GetName())
-	if absent, err := watch.IsNotFound(err); err != nil {
-		return nil, nil, err
-	} else if absent {
-		if created, _, err := client.Create(ctx, c, s); connect.CodeOf(err) != connect.CodeAlreadyExists {
-			return created, nil, err
-		}
+	before := s.GetMeta()
+	if before.GetId() == "" {
+		created, _, err := client.Create(ctx, c, s)
+		return created, nil, err
 	}
-	res, err := c.Resources.UpdateResource(ctx, &argonv1.UpdateResourceRequest{Resource: schema.Wrap(s)})
+	req := &argonv1.UpdateResourceRequest{Resource: schema.Wrap(s), UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}}
+	res, err := c.Resources.UpdateResource(ctx, req)
 	if err != nil {
 		return nil, nil, err
 	}
 	s = res.GetResource().GetSecret()
-	if s.GetMeta().GetGeneration() == old.GetMeta().GetGeneration() {
-		fmt.Fprintf(sess.Err, "secret %s is unchanged\n", s.GetMeta().GetName())
+	if s.GetMeta().GetGeneration() == before.GetGeneration() {
+		fmt.Fprintf(sess.Err, "the value of secret %s is unchanged\n", s.GetMeta().GetName())
 		return s, nil, nil
 	}
 	if apps := s.GetStatus().GetApps(); len(apps) > 0 {
@@ -123,6 +137,8 @@ func store(
 	}
 	return s, res.GetUpdatedApps(), nil
 }
+
+var errEmpty = errors.New("value is empty")
 
 // readSecret reads a secret's value.
 func readSecret(ctx context.Context, sess *session.Session, name, file string) (value []byte, err error) {
@@ -141,7 +157,7 @@ func readSecret(ctx context.Context, sess *session.Session, name, file string) (
 		value = bytes.TrimSuffix(line, []byte("\r"))
 	}
 	if len(value) == 0 {
-		return nil, fmt.Errorf("secret %s: value is empty", name)
+		return nil, fmt.Errorf("secret %s: %w", name, errEmpty)
 	}
 	return value, nil
 }

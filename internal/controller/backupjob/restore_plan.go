@@ -251,7 +251,11 @@ func (p *plan) meta(saved *argonv1.Meta) (*argonv1.Meta, error) {
 
 // keepsUUID reports whether a restored machine can have the system UUID that it had at the backup.
 func (p *plan) keepsUUID(st *catalog.State, m *argonv1.Machine) bool {
-	other := resource.MachineWithUUID(st, record.SystemUUID(p.definition.GetMachine()), m.GetMeta().GetId())
+	saved := record.SystemUUID(p.definition.GetMachine())
+	if saved == record.SystemUUID(p.old.Machine) {
+		return true
+	}
+	other := resource.MachineWithUUID(st, saved, m.GetMeta().GetId())
 	if other != nil {
 		p.notef("machine %s has the same system UUID, so the restored machine gets a new one", other.GetMeta().GetName())
 	}

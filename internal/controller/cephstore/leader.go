@@ -153,7 +153,7 @@ func (m *manager) finishRemoval(ctx context.Context, st *catalog.State, s *argon
 		}
 	}
 	txn := m.Catalog.Txn().Delete(s)
-	if key := catalog.Named(&st.Secrets, s.GetCeph().GetKeySecret()); key != nil {
+	if key := catalog.Named(&st.Secrets, s.GetCeph().GetKeySecret()); key != nil && !key.GetMeta().GetDeletionProtection() {
 		txn.Delete(key)
 	}
 	if err := txn.Commit(ctx); err != nil {

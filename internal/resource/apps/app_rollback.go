@@ -43,7 +43,7 @@ func PlanAutomaticRollback(st *catalog.State, app *argonv1.App) (records []proto
 	asMember := proto.CloneOf(app)
 	asMember.Restricted = true
 	app.RequiredGrants = tenancy.RequiredGrants(st, current, asMember, false)
-	txn := new(catalog.Txn).Put(asMember)
+	txn := new(catalog.Store).TxnOn(st).Put(asMember)
 	guardReferences(st, app, txn)
 	if err := resource.AdmitAutomatic(st, txn, asMember); err != nil {
 		return nil, err

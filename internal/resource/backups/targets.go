@@ -165,7 +165,7 @@ func showTarget(st *catalog.State, caller authz.Rights, t *catalogv1.BackupTarge
 			KeyFingerprint: t.GetKeyFingerprint(), DamagedBackupIds: t.GetDamagedBackupIds(), StoredBytes: t.GetStoredBytes(),
 		}
 	} else {
-		out.Meta.LastChange = nil
+		out.Meta.LastChange, out.Meta.Labels = nil, nil
 		out.Spec = &argonv1.BackupTargetSpec{AppendOnly: t.GetSpec().GetAppendOnly(), ObjectLock: t.GetSpec().GetObjectLock()}
 	}
 	return mayUse(st, caller, t)

@@ -56,7 +56,8 @@ func expandDiskList(st *catalog.State, old *argonv1.Machine, req *argonv1.SetMac
 		return nil, nil // setDisks refuses to detach the last disk.
 	}
 	unlisted := func(id string) bool { return !slices.Contains(order, id) }
-	if result[0] == order[0] && slices.Equal(slices.DeleteFunc(result, unlisted), order) {
+	keepsBoot := result[0] == order[0] || len(onlyDisks(st, result[:1])) == 0 // The machine may boot from a CD.
+	if keepsBoot && slices.Equal(slices.DeleteFunc(result, unlisted), order) {
 		return nil, nil
 	}
 	req.Boot = nameOf(order[0])

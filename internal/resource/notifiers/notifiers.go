@@ -43,7 +43,7 @@ func plan(ctx context.Context, w standard.Write, old, n *catalogv1.Notifier) (er
 			return err
 		}
 	}
-	keepsSecret := spec.Secret == nil && hasSecret(w.State, n)
+	keepsSecret := spec.Secret == nil && !w.Masks("spec.secret") && hasSecret(w.State, n)
 	if keepsSecret && sender.Endpoint(spec) != sender.Endpoint(was) {
 		const advice = "replace or remove the secret when you change the destination"
 		err = fmt.Errorf("the stored secret is for %s: %s", sender.Endpoint(was), advice)

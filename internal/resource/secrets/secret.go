@@ -51,7 +51,7 @@ func plan(ctx context.Context, w standard.Write, old, s *catalogv1.Secret) error
 	switch {
 	case len(value) > MaxSecret:
 		return resource.Invalidf("%s: value is larger than %s", is, humanize.IBytes(MaxSecret))
-	case old == nil && value == nil:
+	case value == nil && (old == nil || w.Masks("spec.value")):
 		return resource.Invalidf("%s: value is required", is)
 	case old == nil:
 		return resource.Seal(ctx, w.Env.Secrets, w.State, w.Txn, s, value, w.Env.Now())

@@ -63,13 +63,15 @@ func (s Service) list(
 		return nil, err
 	}
 	caller := resource.RightsOf(ctx, st)
+	// The selector applies twice: first to save work, and then because a kind may hide labels.
+	selected := func(r schema.Object) bool { return resource.HasLabels(r.GetMeta().GetLabels(), req.GetSelector()) }
 	visible := func(from string) iter.Seq[schema.Object] {
 		return func(yield func(schema.Object) bool) {
 			for r := range st.From(k.Name(), from) {
-				if !resource.HasLabels(r.GetMeta().GetLabels(), req.GetSelector()) {
+				if !selected(r) {
 					continue
 				}
-				if shown := k.Resource(st, caller, r); shown != nil && !yield(shown) {
+				if shown := k.Resource(st, caller, r); shown != nil && selected(shown) && !yield(shown) {
 					return
 				}
 			}

@@ -30,7 +30,8 @@ type Write struct {
 	// Report may be nil. A kind's plan always gets one.
 	Report *Report
 
-	changed *bool // See MarkChanged.
+	paths   []string // See Masks.
+	changed *bool    // See MarkChanged.
 }
 
 // Report holds what a kind's plan tells the client.
@@ -47,6 +48,9 @@ type Report struct {
 func (w Write) Warnf(format string, args ...any) {
 	w.Report.Warnings = append(w.Report.Warnings, fmt.Sprintf(format, args...))
 }
+
+// Masks tells a kind's plan whether the mask names that very field, which an absent secret otherwise leaves unchanged.
+func (w Write) Masks(path string) bool { return slices.Contains(w.paths, path) }
 
 // MarkChanged lets a kind's plan report a change of the spec that the record's spec does not show: a new secret.
 func (w Write) MarkChanged() { *w.changed = true }
@@ -156,7 +160,7 @@ func (w Write) Delete(ctx context.Context, k Kind, meta *argonv1.Meta) (id strin
 
 // prepare takes the steps that creations and updates share. It modifies r. old is nil for a creation.
 func (w Write) prepare(ctx context.Context, k Kind, old, r, from schema.Object, paths []string) error {
-	w.Report, w.changed = cmp.Or(w.Report, &Report{}), new(bool)
+	w.Report, w.paths, w.changed = cmp.Or(w.Report, &Report{}), paths, new(bool)
 	if err := merge(r, from, paths); err != nil {
 		return invalid(k, r, err)
 	}
@@ -213,8 +217,6 @@ func keepOmitted(old, r schema.Object, paths []string) {
 	for _, f := range append(schema.Fields(r, schema.IsSecret), schema.Fields(r, schema.IsComputed)...) {
 		if !slices.Contains(paths, f.Path) {
 			f.Inherit(r, old)
-		} else if schema.IsSecret(f) {
-			f.MarkPresent(r) // A secret that is stored outside the record stays if its field is absent.
 		}
 	}
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/secrets"
 	"github.com/argon-cluster/argon/internal/agent/storage"
 	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
+	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -156,7 +157,8 @@ func (d *daemon) openCatalog(ctx context.Context) error {
 	d.peers, d.events = newPeers(d.cluster), catalog.NewEventQueue(d.id, store.Events, log)
 	d.parts = &resource.Env{
 		ServerID: d.id, RunID: catalog.NewID(), Store: store, View: view, Ledgers: placement.NewLedgers(view),
-		Peers: rpc.ForwardTo(d.peers, d.id), Repositories: &repo.Pool{}, Now: time.Now, Log: log,
+		Hasher: authn.NewHasher(),
+		Peers:  rpc.ForwardTo(d.peers, d.id), Repositories: &repo.Pool{}, Now: time.Now, Log: log,
 		HasKeys: func(context.Context, string) (bool, error) { return false, nil },
 	}
 	d.run(view.Run, d.events.Run)
