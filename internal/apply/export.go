@@ -32,6 +32,9 @@ func (c Service) ListDocuments(ctx context.Context, req *argonv1.ListDocumentsRe
 	if err != nil {
 		return nil, err
 	}
+	if err := now.checkRead(req.GetKind()); err != nil {
+		return nil, err
+	}
 	if req.GetName() != "" && now.resources[object(req.GetKind(), req.GetName())] == nil {
 		return nil, resource.NotFound(req.GetKind(), req.GetName())
 	}

@@ -44,15 +44,13 @@ func (p *State) alignMachine(have, want *argonv1.CreateMachineRequest) (
 	}
 	have.Spec.VolumeIds = nil
 	for i, disk := range disks {
-		switch mounted := i > 0 && i <= len(have.GetVolumes()); {
-		case slices.Contains(named, disk):
-			have.Spec.VolumeIds = append(have.Spec.VolumeIds, disk)
-		case i == own:
+		listed, mounted := slices.Contains(named, disk), i > 0 && i <= len(have.GetVolumes())
+		if i == own && (!listed || p.ownerOf(disk) != "") {
 			have.Replicas, have.DiskBytes = p.replicasOf(disk, want.GetReplicas()), sizeOf(disk, want.GetDiskBytes())
+		}
+		if !listed && (i == own || mounted) {
 			implicitDisks = append(implicitDisks, disk)
-		case mounted:
-			implicitDisks = append(implicitDisks, disk)
-		default:
+		} else {
 			have.Spec.VolumeIds = append(have.Spec.VolumeIds, disk)
 		}
 	}

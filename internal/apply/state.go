@@ -112,6 +112,14 @@ func ReadState(ctx context.Context, c Service) (*State, error) {
 	return p, nil
 }
 
+// checkRead returns an error if the state lacks a kind, so that its resources would seem not to exist.
+func (p *State) checkRead(kind string) error {
+	if p.unread[kind] {
+		return resource.Errorf(resource.ReasonNotAllowed, "only a cluster admin may use documents of the kind %s", kind)
+	}
+	return nil
+}
+
 // nameOf resolves a reference to the resource's name. An unknown reference is returned unchanged.
 func (p *State) nameOf(r reference.Reference) string {
 	return cmp.Or(p.names[object(r.Kind, fetch.Redact(r.Name))], r.Name) // an image's stored source has no credentials

@@ -49,6 +49,9 @@ func TestApplyChangesDisksAndNICs(t *testing.T) {
 			t.Errorf("%s: got the disks %q and then the plan %s, want %q", step.spec, w.disksOf("m"), plan, step.disks)
 		}
 	}
+	if plan := w.root.ok("PlanApply", "%s", manifest("{kind: machine, name: m, diskBytes: 1MiB, spec: {volumeIds: [m]}}")); plan.has("steps") {
+		t.Errorf("the size of a listed boot disk differs: %s", plan)
+	}
 	w.root.fails("is a disk of machine web", "PlanApply", "%s", document("volumeIds: [web]"))
 	w.root.fails("specified twice", "PlanApply", "%s", document("volumeIds: [a, a]"))
 	w.root.fails("last disk", "SetMachine", `{"name": "m", "updateMask": "volumeIds"}`)

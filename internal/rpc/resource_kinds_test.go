@@ -73,3 +73,9 @@ func TestPlanChecksTargetAfterNewMachine(t *testing.T) {
 	documents := manifest("{kind: machine, name: m}\n---\n{kind: backup-target, name: t, spec: {url: /absent}}")
 	newTenants(t).root.fails("recoveryKeySecret is required", "PlanApply", "%s", documents)
 }
+
+func TestTenantIsNotToldThatClusterKindsAreEmpty(t *testing.T) {
+	tenant := newTenants(t).member("owner", authz.Admin, "shop")
+	tenant.fails("only a cluster admin", "ListDocuments", `{"kind": "project"}`)
+	tenant.fails("only a cluster admin", "PlanApply", `{"delete": true, %s`, manifest("{kind: group, name: g}")[1:])
+}

@@ -58,7 +58,7 @@ type Meta struct {
 	// The resource has been deleted, and remains until its cleanup has finished. Only the kinds in Resource
 	// have it. Not stored.
 	Deleting bool `protobuf:"varint,12,opt,name=deleting,proto3" json:"deleting,omitempty"`
-	// What has created the resource and maintains it, such as "store ceph". Documents cannot define such a
+	// The component that maintains the resource, such as "store ceph". Documents cannot define such a
 	// resource. Only the kinds in Resource have it. Not stored.
 	ManagedBy     string `protobuf:"bytes,13,opt,name=managed_by,json=managedBy,proto3" json:"managed_by,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -92,7 +92,7 @@ func (k *keyFlags) obtain(ctx context.Context, c *client.Client, name string) (s
 	return key, nil
 }
 
-// afterCreate says what to do with a generated key. It discards the key if err proves that no repository uses it.
+// afterCreate prints advice about a generated key. It discards the key if err proves that no repository uses it.
 func (k *keyFlags) afterCreate(err error) {
 	switch {
 	case err == nil && k.saveTo != "":

@@ -90,6 +90,9 @@ fails. Machines get the new value at their next start.`,
 		if err := crud.ChangeMeta(cmd, labels, s.GetMeta()); err != nil {
 			return err
 		}
+		if len(labels) == 0 {
+			s.Meta.Revision = 0 // The last of two concurrent values wins.
+		}
 		paths := crud.ChangedPaths(cmd, nil)
 		if optional := old != nil && len(paths) > 0 && file == "-"; !optional || !output.IsTerminal(sess.In) {
 			if s.Spec.Value, err = readSecret(ctx, sess, args[0], file); err == nil {

@@ -34,7 +34,7 @@ type Write struct {
 	changed *bool    // See MarkChanged.
 }
 
-// Report holds what a kind's plan tells the client.
+// Report holds the parts of a response that a kind's plan supplies.
 type Report struct {
 	Warnings []string
 	// UpdatedApps is as in argonv1.UpdateResourceResponse.
@@ -49,7 +49,7 @@ func (w Write) Warnf(format string, args ...any) {
 	w.Report.Warnings = append(w.Report.Warnings, fmt.Sprintf(format, args...))
 }
 
-// Masks tells a kind's plan whether the mask names that very field, which an absent secret otherwise leaves unchanged.
+// Masks reports whether the mask has exactly this path. Otherwise a kind's plan keeps a secret that is absent.
 func (w Write) Masks(path string) bool { return slices.Contains(w.paths, path) }
 
 // MarkChanged lets a kind's plan report a change of the spec that the record's spec does not show: a new secret.
