@@ -20,6 +20,7 @@ import (
 func TestStallingVoters(t *testing.T) {
 	const lease, maxStall = 30 * time.Second, 3 * time.Second
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{Lease: durationpb.New(lease)}})
+	startCounter(t, c, "1") // Only a server with a workload reports that it was fenced.
 	began := time.Now()
 	var stalls sync.WaitGroup
 	defer stalls.Wait()
