@@ -125,11 +125,7 @@ func TestKVMFaults(t *testing.T) {
 	home, _ := k.home()
 	k.exhaustMemory(home)
 	awaitBoot(k.Cluster, w, 2)
-	for _, reason := range []string{"server-lost", "server-fenced"} {
-		if events := k.Events(k.S(1), reason, time.Time{}); len(events) > 0 {
-			t.Errorf("the lack of memory has stalled the daemon: %v", events)
-		}
-	}
+	checkLeasesKept(k.Cluster, time.Time{})
 
 	k.Healthy(k.S(1), "web")
 	home, other := k.home()

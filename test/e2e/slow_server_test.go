@@ -20,7 +20,7 @@ import (
 func TestStallingVoters(t *testing.T) {
 	const lease, maxStall = 30 * time.Second, 3 * time.Second
 	c := harness.Up(t, devcluster.Options{Servers: 3, Settings: &argonv1.Settings{Lease: durationpb.New(lease)}})
-	startCounter(t, c, "1") // Only a server with a workload reports that it was fenced.
+	startCounter(t, c, "1") // Only a server with a workload reports a lapse of its lease.
 	began := time.Now()
 	var stalls sync.WaitGroup
 	defer stalls.Wait()
@@ -49,9 +49,14 @@ func TestStallingVoters(t *testing.T) {
 	if t.Logf("%d writes succeeded, and %d failed", written, failed); written <= failed {
 		t.Error("most writes have failed")
 	}
-	for _, reason := range []string{"server-lost", "server-fenced"} {
-		if events := c.Events(c.S(1), reason, began); len(events) > 0 {
-			t.Errorf("a server has lost its lease: %v", events)
+	checkLeasesKept(c, began)
+}
+
+func checkLeasesKept(c *harness.Cluster, since time.Time) {
+	c.T.Helper()
+	for _, reason := range []string{"server-lost", "server-fenced", "server-lease-lapsed"} {
+		if events := c.Events(c.S(1), reason, since); len(events) > 0 {
+			c.T.Errorf("a server has lost its lease: %v", events)
 		}
 	}
 }
