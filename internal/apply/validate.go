@@ -124,7 +124,7 @@ func (s Step) changesStorage() bool { return s.Kind == catalog.KindVolume || s.K
 
 func (c Service) dryRunMachine(ctx context.Context, st *catalog.State, s Step) (*catalog.State, error) {
 	return c.Env.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
-		m := proto.CloneOf(catalog.Named(&st.Machines, s.Name))
+		m := proto.CloneOf(catalog.NamedIn(&st.Machines, st.Project(), s.Name))
 		if m == nil {
 			return resource.NotFound(catalog.KindMachine, s.Name)
 		}
