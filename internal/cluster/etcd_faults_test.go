@@ -36,7 +36,7 @@ func TestWriteSurvivesLostProposal(t *testing.T) {
 	defer writers.Wait()
 	stores := map[string]*catalog.Store{"local": follower.Local, "remote": catalog.NewStore(remote)}
 	create := func(store *catalog.Store, name string) error {
-		return store.Txn().Create(&catalogv1.Project{Meta: &argonv1.Meta{Name: name}}).Commit(t.Context())
+		return store.Txn().CreateUnchecked(&catalogv1.Project{Meta: &argonv1.Meta{Name: name}}).Commit(t.Context())
 	}
 	var written atomic.Int32
 	for round, lost := 0, false; !lost; round++ { // A writer that starts late misses the pause.
