@@ -14,7 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/shares"
 )
 
-// disksOf returns the names of a machine's volumes, without those that are being detached.
+// disksOf returns the names of a machine's volumes, without pending detachments.
 func (w *tenants) disksOf(machine string) string {
 	var names []string
 	st := w.view.State()

@@ -57,10 +57,15 @@ func CommonMachineVersion(on *argonv1.Server, servers iter.Seq[*argonv1.Server])
 	return shared[0]
 }
 
+// IsSupportedVersion reports whether text is a machine version that is not older than OldestQEMU.
+func IsSupportedVersion(text string) bool {
+	return IsMachineVersion(text) && VersionRank(text) >= VersionRank(OldestQEMU)
+}
+
 // CanPin reports whether a server may pin a machine to a version. The version must not prevent a failover: another
 // compute server has it, or none is known to lack it.
 func CanPin(version, serverID string, servers iter.Seq[*argonv1.Server]) bool {
-	if !IsMachineVersion(version) || VersionRank(version) < VersionRank(OldestQEMU) {
+	if !IsSupportedVersion(version) {
 		return false
 	}
 	lacking := false

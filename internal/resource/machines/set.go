@@ -34,8 +34,7 @@ func (s Service) SetMachine(ctx context.Context, req *argonv1.SetMachineRequest)
 	return &argonv1.SetMachineResponse{Machine: view, PendingRestart: later}, nil
 }
 
-// PlanUpdate applies the requested changes to m and returns those that take effect only at the next
-// start.
+// PlanUpdate applies the requested changes to m and returns the settings that take effect only at the next start.
 func PlanUpdate(
 	env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest,
 ) (later []string, err error) {
@@ -116,7 +115,7 @@ func setMachineVersion(st *catalog.State, m *argonv1.Machine, version string) er
 	case !hardware.IsQEMUPC(m.GetSpec().GetModel()):
 		return resource.Errorf(resource.ReasonUnsuitable, "%s: only x86-64 machines in QEMU have a machine version", about)
 	case version == "":
-	case !record.IsMachineVersion(version) || record.VersionRank(version) < record.VersionRank(record.OldestQEMU):
+	case !record.IsSupportedVersion(version):
 		return resource.Invalidf("%s: invalid machine version %.20q (want %s or later)", about, version, record.OldestQEMU)
 	case !record.CanPin(version, "", st.Servers.Values()):
 		return resource.Errorf(resource.ReasonUnsuitable,
